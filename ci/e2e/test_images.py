@@ -1,7 +1,10 @@
 """Images share their layers, and never fill the disk of a machine."""
+import hashlib
+import json
 import os
 import shlex
 import tarfile
+from pathlib import Path
 
 import pytest
 
@@ -103,3 +106,31 @@ def test_a_worker_gets_an_image_from_another_one_without_the_registry(new_cluste
     cluster.cli("node label m2 app=yes")
     cluster.cli("service ls", prints="2/2", seconds=60)
     assert "fetched an image from another worker" in cluster["m2"].log()
+
+
+def save(*layers):
+    """Writes app.tar as `docker save` does."""
+    saved, ids = Layer(), []
+    for layer in layers:
+        layer.tar.close()
+        ids.append("sha256:" + hashlib.sha256(layer.bytes.getvalue()).hexdigest())
+        saved.add(f"{ids[-1]}.tar", layer.bytes.getvalue())
+    config = {"os": "linux", "architecture": "amd64", "rootfs": {"diff_ids": ids}}
+    config["config"] = {"Cmd": ["/usr/bin/sleep", "9999"], "StopSignal": "SIGKILL"}
+    manifest = [{"Config": "config.json", "Layers": [f"{name}.tar" for name in ids]}]
+    saved.add("config.json", json.dumps(config)).add("manifest.json", json.dumps(manifest))
+    saved.tar.close()
+    Path("app.tar").write_bytes(saved.bytes.getvalue())
+
+
+def test_an_upload_sends_only_new_layers_and_survives_its_receiver(new_cluster):
+    cluster, base = new_cluster(), Layer().copy("/usr/bin/sleep").add("lib.bin", os.urandom(5 * MIB))
+    pushes = []
+    for version in "12":
+        save(base, Layer().add("version", version))
+        pushes.append(json.loads(cluster.cli("image push app.tar t/app --output json 2>/dev/null")))
+    assert pushes[0]["sent_bytes"] > 5 * MIB and pushes[1]["sent_bytes"] < 1000
+    assert sorted(pushes[1]["nodes"]) == ["m1", "m2", "m3"]
+    cluster.cli("image prune")
+    cluster[pushes[1]["nodes"][0]].power_off()
+    deploy(cluster, pushes[1]["image"])

@@ -181,6 +181,10 @@ impl Generator {
                     .recall(request.name())
                     .filter(|_| values.chance(0.8))
                     .unwrap_or(json!("*")),
+                "image" => {
+                    let stack = owner("service", values.name()).unwrap_or("other");
+                    json!(format!("seaworthy.local/{stack}/app@sha256:{:064}", 0))
+                }
                 "Seaworthy-Seq" => json!(values.serial),
                 "Seaworthy-Incarnation" | "cluster" => json!("abc"),
                 name => values.draw(route, name, &(param.schema)(), &self.schemas),

@@ -246,6 +246,13 @@ impl Model<'_> {
             | Id::PlanService
             | Id::CreateSecret
             | Id::CreateVolume => self.claim(role, kind, owner(kind, name), name),
+            Id::PushImage | Id::WriteImageLayer | Id::ReadImage => {
+                let stack = request
+                    .param("image")
+                    .and_then(|image| image.split('/').nth(1));
+                let all = stack.map(|stack| format!("{stack}-")).unwrap_or_default();
+                only_if(self.grants.has(role, kind, stack, &all))
+            }
             Id::CheckChanges => surely_if(!items(&request.body["changes"]).is_empty()),
             // Other volumes may move with it.
             Id::MoveVolume => self.on(role, kind, name).min(Either),

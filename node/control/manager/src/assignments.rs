@@ -106,6 +106,9 @@ pub fn preparations(fleet: &Fleet, worker: WorkerId) -> Preparations {
             }
         }
     }
+    found
+        .retained_images
+        .extend(crate::image_sources::needed_uploads(fleet));
     found.image_sources = crate::image_sources::of_worker(fleet, worker);
     found
 }

@@ -61,7 +61,7 @@ pub mod calls;
 pub mod dry_run;
 pub mod endpoints;
 mod failure_detector;
-mod image_sources;
+pub mod image_sources;
 mod jobs;
 mod leader;
 mod leases;

@@ -2,6 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// In a worker's own API, `GET` returns [`NodeImages`], and `POST` prunes and returns [`Pruned`].
 pub const WORKER_IMAGES_PATH: &str = "/v1/image-cache";
@@ -43,6 +44,7 @@ pub enum ImageStatus {
     InUse,
     Rollback,
     Standby,
+    Uploaded,
     Unused,
 }
 
@@ -59,4 +61,37 @@ pub struct Pruned {
     /// The number of deleted images.
     pub images: u64,
     pub freed_bytes: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = PushRequest { config: "{}".to_owned(), ..PushRequest::default() })]
+pub struct PushRequest {
+    /// The image's OCI configuration, byte for byte.
+    pub config: String,
+    /// From the previous response.
+    #[serde(default)]
+    pub stored: Vec<String>,
+    /// From the previous response.
+    #[serde(default)]
+    pub failed: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PushAnswer {
+    /// Whether enough workers have the image. Otherwise send what is missing, and ask again.
+    pub complete: bool,
+    /// The workers that have it.
+    pub stored: Vec<String>,
+    /// The workers that could not store it, with their errors.
+    pub failed: BTreeMap<String, String>,
+    /// The diff ids of the layers to send to `receiver`.
+    pub missing: Vec<String>,
+    pub receiver: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ImagePart {
+    pub data_base64: String,
+    pub last: bool,
 }

@@ -337,6 +337,10 @@ params! {
     MAX_PAUSE_MS: u64 = Query "max_pause_ms";
     /// The volume holds a finished dump: freeze no task, and fail if its files change.
     DUMP: bool = Query "dump";
+    /// An uploaded image: `seaworthy.local/STACK/NAME@sha256:DIGEST`.
+    IMAGE: String = Query "image", required(), example("seaworthy.local/shop/web@sha256:DIGEST");
+    /// The diff id of a layer.
+    LAYER: String = Query "layer";
     /// Whether the archive ends with this part.
     LAST_PART: bool = Query "last";
     /// Name of the webhook.

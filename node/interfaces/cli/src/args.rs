@@ -144,7 +144,7 @@ Signals:
     /// Manage volumes
     #[command(subcommand)]
     Volume(workers::args::Volume),
-    /// List and prune the images on workers
+    /// Upload, list and prune images
     #[command(subcommand)]
     Image(workers::image::Image),
     /// Manage secrets

@@ -8,6 +8,7 @@
 //! and tells [`Progress`] what it is doing; `cli` has the rest.
 
 pub mod backups;
+pub mod images;
 pub mod restart;
 pub mod sites;
 pub mod verify;

@@ -42,6 +42,7 @@ pub mod task;
 pub mod template;
 pub mod traffic;
 pub mod units;
+pub mod uploaded;
 pub mod upstreams;
 
 pub use spec::Spec;

@@ -60,6 +60,7 @@ impl ImageTicket {
 pub struct BlobRequest {
     pub ticket: ImageTicket,
     /// Of the image's index, manifest or configuration, or the diff id of one of its layers.
+    /// Empty for the configuration.
     pub digest: String,
     pub offset: u64,
 }

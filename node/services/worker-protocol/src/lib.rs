@@ -11,6 +11,7 @@
 
 pub mod assignment;
 pub mod image_source;
+pub mod image_upload;
 pub mod preparation;
 pub mod report;
 pub mod volume;

@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use worker_protocol::assignment::Assignment;
 use worker_protocol::image_source::BlobRequest;
+use worker_protocol::image_upload::{UploadRequest, UploadStatus};
 use worker_protocol::report::Exit;
 
 /// The error says why the check has failed, in one line. It is empty if that is not known.
@@ -74,6 +75,15 @@ pub trait Executor: Send + Sync {
     /// Reads a part of a stored image for another worker, whose ticket the caller has checked.
     fn read_blob(&self, _request: BlobRequest) -> BoxFuture<'static, Result<BlobPart, Error>> {
         Box::pin(async { Err(Error::new(Code::NotFound, "this worker stores no images")) })
+    }
+
+    /// Takes a step of an image's upload.
+    fn upload(
+        &self,
+        _request: UploadRequest,
+        _bytes: bytes::Bytes,
+    ) -> BoxFuture<'static, Result<UploadStatus, Error>> {
+        Box::pin(async { Err(Error::new(Code::Conflict, "this worker stores no images")) })
     }
 
     /// The stored images. The caller adds the name of the node.

@@ -16,6 +16,8 @@ const RESERVE_INODES_MAX: u64 = 1 << 16;
 const SMALL_DISK_BYTES: u64 = 384 << 20;
 /// Disk pressure spares what was used this recently, such as the layers of an interrupted pull.
 const IDLE_MIN: Duration = Duration::from_secs(60);
+const HELD_VERSIONS_MAX: usize = 2;
+const HELD_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// How long an unused image stays on a disk with enough space.
 const IDLE_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 
@@ -166,6 +168,20 @@ impl<K: Ord + Clone> Cache<K> {
         images.sort_by_key(|image| Reverse(image.idle));
         images
     }
+}
+
+/// The uploads that stay although no service needs them yet, from the age, name and key of each.
+pub fn held_uploads<K: Ord>(mut uploads: Vec<(Duration, &str, K)>) -> BTreeSet<K> {
+    uploads.sort();
+    let (mut counts, mut held) = (BTreeMap::<&str, usize>::new(), BTreeSet::new());
+    for (age, name, key) in uploads {
+        let count = counts.entry(name).or_default();
+        *count += 1;
+        if *count <= HELD_VERSIONS_MAX && age < HELD_AGE_MAX {
+            held.insert(key);
+        }
+    }
+    held
 }
 
 struct Sweep<'a, K> {

@@ -40,7 +40,10 @@ pub struct ImagePeers {
 impl ImagePeers {
     pub(crate) fn holders(&self, image: &str, secret: Option<&str>) -> Vec<Holder> {
         let mut sources = lock(&self.sources).clone();
-        sources.retain(|own| own.ticket.image == image && own.ticket.secret.as_deref() == secret);
+        let is_upload = service::uploaded::stack_of(image).is_some();
+        sources.retain(|own| {
+            own.ticket.image == image && (is_upload || own.ticket.secret.as_deref() == secret)
+        });
         let holder = |source| Holder {
             peers: self.clone(),
             source,

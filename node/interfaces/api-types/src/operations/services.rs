@@ -158,6 +158,16 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns the images that workers have stored, read from the workers.
     ShowImages: GET "/v1/images" -> Json<ImagesAnswer>,
         Read, Read, [ON_NODE], [NotFound, Conflict];
+    /// Stores an image on several workers. Repeat the request until the upload is complete.
+    PushImage: POST "/v1/images/uploads" (Json<PushRequest>) -> Json<PushAnswer>,
+        Read, Operate(Service), [IMAGE], [TooLarge, Conflict];
+    /// Sends a part of a missing layer, at most 1 MiB. Repeating the request is harmless.
+    WriteImageLayer: PUT "/v1/images/layers" (Raw) -> Json<ArchiveWritten>,
+        Read, Operate(Service), [IMAGE, LAYER, ON_NODE, FROM_OFFSET, LAST_PART],
+        [TooLarge, NotFound, Conflict, Unreachable];
+    /// Returns a part of an uploaded image: of an uncompressed layer, or else of its configuration.
+    ReadImage: GET "/v1/images/layers" -> Json<ImagePart>,
+        Read, Operate(Service), [IMAGE, LAYER, FROM_OFFSET], [NotFound, Conflict, Unreachable];
     /// Deletes the images that no task, rollback or failover needs. Repeating it is harmless.
     PruneImages: POST "/v1/images/prune" -> Json<PruneAnswer>,
         Read, Admin, [ON_NODE], [NotFound, Conflict];

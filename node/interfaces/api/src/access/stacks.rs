@@ -9,7 +9,7 @@ use crate::server::request::ApiRequest;
 use crate::services::secrets;
 use api_types::changes::{Change, ChangesRequest};
 use api_types::operations::Id;
-use api_types::params::{NAME_PREFIX, SECRET, VOLUME};
+use api_types::params::{IMAGE, NAME_PREFIX, SECRET, VOLUME};
 use base::error::{Code, Error};
 use base::types::ServiceId;
 use fleet::Fleet;
@@ -102,6 +102,9 @@ impl<'a> StackAccess<'a> {
             Id::CreateService | Id::PutService | Id::PlanService | Id::CreateVolume => {
                 return self.check_new(role, kind, &call.json()?);
             }
+            Id::PushImage | Id::WriteImageLayer | Id::ReadImage => {
+                return self.check_uploads(service::uploaded::stack_of(&call.required(&IMAGE)));
+            }
             Id::StartImport => return self.check_name(role, kind, &call.required(&VOLUME)),
             _ => {}
         }
@@ -151,6 +154,10 @@ impl<'a> StackAccess<'a> {
     pub(super) fn check_spec(&self, spec: &Spec) -> Result<(), Error> {
         if spec.image.is_none() {
             self.check_right(Right::HostCommands, spec)?;
+        }
+        let owner = spec.image.as_deref().and_then(service::uploaded::stack_of);
+        if owner.is_some() && owner != spec.stack.as_deref() {
+            self.check_uploads(owner)?;
         }
         let binds = spec.container.binds.iter().map(|bind| bind.source.as_str());
         for path in spec
@@ -232,6 +239,12 @@ impl<'a> StackAccess<'a> {
         let name = self.qualified(self.owner(Kind::Secret, name), name);
         self.caller
             .check(&Needed::Right(Right::SecretValues, name.as_bytes()))
+    }
+
+    /// The uploaded images of a stack share their layers, so they belong to all its services.
+    fn check_uploads(&self, stack: Option<&str>) -> Result<(), Error> {
+        let all = stack.map(|stack| format!("{stack}-")).unwrap_or_default();
+        self.check_role(Role::Operate, Kind::Service, stack, &all)
     }
 
     fn check_changes(&self, changes: &[Change]) -> Result<(), Error> {

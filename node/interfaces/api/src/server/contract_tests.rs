@@ -244,6 +244,9 @@ async fn every_documented_request_gets_a_documented_response() {
         if matches!(route.id, Id::IssueSignedToken | Id::IssueCertificate) {
             continue; // They need an API key: see `credential_tests`.
         }
+        if route.has(&api_types::params::IMAGE.info) {
+            continue; // They need workers with an image store: see `ci/e2e/test_images.py`.
+        }
         prepare_sample(&world, route.id);
         if route.id == Id::RemoveMember {
             // It would wait for replicas that no leader moves here.

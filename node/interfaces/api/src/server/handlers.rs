@@ -146,6 +146,9 @@ handlers! {
     WriteExecInput => crate::services::exec::input,
     ShowExec => crate::services::exec::output,
     ShowImages => crate::workers::images::list,
+    PushImage => crate::workers::uploads::push,
+    WriteImageLayer => crate::workers::uploads::write_layer,
+    ReadImage => crate::workers::uploads::read,
     PruneImages => crate::workers::images::prune,
     ShowUsage => crate::services::usage::usage,
 

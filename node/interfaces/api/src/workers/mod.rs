@@ -6,6 +6,7 @@ mod address;
 pub(crate) mod images;
 pub(crate) mod machines;
 pub(crate) mod nodes;
+pub(crate) mod uploads;
 
 use crate::server::request::{ApiRequest, invalid};
 use crate::workers::access::{check_incarnation, proven_authority};

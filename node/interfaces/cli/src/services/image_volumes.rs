@@ -13,7 +13,7 @@ use service::Spec;
 use service::container::is_below;
 use service::spec::Mount;
 use std::collections::BTreeMap;
-use worker::container::image_volumes::targets;
+use worker::container::image_volumes::{of_config, targets};
 use worker::container::{is_in_registry, is_tag};
 
 /// The images of `specs` are already pinned. Without `registries`, none is asked.
@@ -26,7 +26,7 @@ pub(super) async fn add(
 ) -> Result<(), Error> {
     let mut asks = Vec::new();
     for spec in specs.iter() {
-        asks.push(ask(spec, registries, uploads, context));
+        asks.push(ask(spec, registries, uploads, remote, context));
     }
     let answers: Vec<_> = stream::iter(asks).buffered(REQUESTS_MAX).collect().await;
     for (spec, answer) in specs.iter_mut().zip(answers) {
@@ -46,12 +46,17 @@ async fn ask(
     spec: &Spec,
     registries: Option<&Images>,
     uploads: &BTreeMap<String, Upload>,
+    remote: &Remote,
     context: &Context,
 ) -> Result<Vec<String>, String> {
     let image = match &spec.image {
         Some(image) if spec.stack.is_some() && !image.starts_with("rootfs:") => image,
         _ => return Ok(Vec::new()),
     };
+    if service::uploaded::stack_of(image).is_some() {
+        let read = operator::images::read(remote, image, None, 0).await;
+        return of_config(&read.map_err(|error| error.to_string())?.0);
+    }
     let registries = registries.filter(|_| is_in_registry(image) && !is_tag(image));
     let registries = registries.ok_or("it was not resolved at a registry")?;
     let secret = spec.container.registry_secret.as_ref();

@@ -7,7 +7,11 @@ use api_types::operations::{PruneImages, ShowImages};
 use api_types::params::ON_NODE;
 use clap::Subcommand;
 use client::remote::Remote;
+use operator::images::Upload;
 use serde_json::json;
+use std::path::Path;
+use std::sync::Arc;
+use worker::container::saved_image::{PART_BYTES, SavedImage};
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Image {
@@ -17,6 +21,14 @@ pub enum Image {
         /// Only this worker
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
+    },
+    /// Upload an image to several workers, and print the reference for services
+    Push {
+        /// An archive from `docker save`, or an OCI archive
+        source: String,
+        /// The stack that owns the image, and its name
+        #[arg(value_name = "STACK/NAME")]
+        name: String,
     },
     /// Delete the images that no task, rollback or failover needs
     Prune {
@@ -40,6 +52,15 @@ pub(crate) async fn run(
             }
             Ok(CommandOutput::new(json!(answer), listing(&answer.nodes)))
         }
+        Image::Push { source, name } => {
+            let (stack, name) = name.split_once('/').unwrap_or(("", name.as_str()));
+            let pushed = push_archive(Path::new(&source), stack, name, remote, context).await?;
+            context.err("the cluster keeps it for 24 hours, and as long as a service needs it\n");
+            Ok(CommandOutput::new(
+                json!(pushed),
+                format!("{}\n", pushed.image),
+            ))
+        }
         Image::Prune { node } => {
             let call = Call::<PruneImages>::new().with_some(&ON_NODE, node);
             let (answer, _) = remote.call(call).await?;
@@ -58,6 +79,86 @@ pub(crate) async fn run(
     }
 }
 
+#[derive(serde::Serialize)]
+pub(crate) struct PushedImage {
+    pub(crate) image: String,
+    pub(crate) nodes: Vec<String>,
+    pub(crate) sent_bytes: u64,
+}
+
+/// Uploads the layers of a saved image that the cluster lacks.
+pub(crate) async fn push_archive(
+    file: &Path,
+    stack: &str,
+    name: &str,
+    remote: &Remote,
+    context: &Context,
+) -> Result<PushedImage, Error> {
+    let unreadable = |error: std::io::Error| {
+        let hint = "create the archive with: docker save --output FILE IMAGE";
+        Error::local(format!("cannot read {}: {error}", file.display()), hint)
+    };
+    let closed = |closed: rt::io_thread::Closed| Error::local(closed.to_string(), "");
+    let (io_thread, path) = (context.env.io_threads.open("image-push"), file.to_owned());
+    let saved = io_thread.run(move || SavedImage::open(&path)).await;
+    let saved = Arc::new(saved.map_err(closed)?.map_err(unreadable)?);
+    let image = format!(
+        "{}{stack}/{name}@{}",
+        service::uploaded::PREFIX,
+        saved.digest
+    );
+    if !service::uploaded::is_valid(&image) {
+        let hint = "use STACK/NAME without a tag, such as shop/web";
+        return Err(Error::usage(format!("invalid image name {name:?}"), hint));
+    }
+    let mut upload = Upload::new(remote, image.clone(), saved.config.clone());
+    let (mut sent_bytes, mut done) = (0, 0);
+    while let Some(layer) = upload.next_layer().await? {
+        let (size, mut total) = (saved.size(&layer).map_err(unreadable)?, done);
+        for missing in &upload.progress().missing {
+            total += saved.size(missing).map_err(unreadable)?;
+        }
+        for offset in (0..size).step_by(PART_BYTES as usize) {
+            let (saved, layer) = (Arc::clone(&saved), layer.clone());
+            let part = io_thread.run(move || saved.read_part(&layer, offset)).await;
+            let part = part.map_err(closed)?.map_err(unreadable)?;
+            upload.write(&part).await?;
+            sent_bytes += part.len() as u64;
+            done += PART_BYTES.min(size - offset);
+            if context.prints_to_terminal {
+                context.err(&progress_line(name, done, total));
+            }
+        }
+        upload.end_layer().await?;
+    }
+    if context.prints_to_terminal {
+        context.err("\r\x1b[K");
+    }
+    for (node, why) in &upload.progress().failed {
+        context.err(&format!(
+            "warning: {}: {}\n",
+            printable(node),
+            printable(why)
+        ));
+    }
+    let (nodes, sent) = (upload.progress().stored.clone(), table::size(sent_bytes));
+    context.err(&format!(
+        "{name}: sent {sent}, stored on {}\n",
+        printable(&nodes.join(", "))
+    ));
+    Ok(PushedImage {
+        image,
+        nodes,
+        sent_bytes,
+    })
+}
+
+fn progress_line(name: &str, done: u64, total: u64) -> String {
+    let bar = "=".repeat((done * 30 / total.max(1)) as usize);
+    let (done, total) = (table::size(done), table::size(total));
+    format!("\r\x1b[K{name}: [{bar:30}] {done} of {total}")
+}
+
 fn listing(nodes: &[NodeImages]) -> String {
     let (mut rows, mut totals) = (Vec::new(), Vec::new());
     for node in nodes {
@@ -68,6 +169,7 @@ fn listing(nodes: &[NodeImages]) -> String {
                 ImageStatus::InUse => "in use",
                 ImageStatus::Rollback => "rollback",
                 ImageStatus::Standby => "standby",
+                ImageStatus::Uploaded => "uploaded",
                 ImageStatus::Unused => "unused",
             };
             rows.push(vec![

@@ -8,8 +8,9 @@
 use super::image::Digest;
 use super::overlay;
 use super::store::{BLOBS, LAYERS, MANIFESTS, REFS, TMP, UNPACKED, USED_FILE};
-use super::store::{CachedImage, LayerRecord, RECORD_FILE, entry_name};
-use crate::image_cache::{Cache, DiskSpace, Image, ImageUse, Need, Trigger};
+use super::store::{CachedImage, LayerRecord, RECORD_FILE, entry_name, scope};
+use super::store::{HELD_FILE, UPLOADS};
+use crate::image_cache::{Cache, DiskSpace, Image, ImageUse, Need, Trigger, held_uploads};
 use crate::process::remove_dir;
 use crate::tree::{self, Usage};
 use api_types::images::{ImageStatus, NodeImages, Pruned, StoredImage};
@@ -22,6 +23,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
+
+/// An upload that gets no part for this long was abandoned.
+const UPLOAD_IDLE_MAX: Duration = Duration::from_secs(900);
 
 type PinSet = Mutex<BTreeSet<PathBuf>>;
 
@@ -214,6 +218,9 @@ impl Collector {
                 digest: record.digest.as_ref()?.to_string(),
                 status: match image.need {
                     Some(Need::Current) => ImageStatus::InUse,
+                    Some(Need::Rollback) if service::uploaded::stack_of(&record.name).is_some() => {
+                        ImageStatus::Uploaded
+                    }
                     Some(Need::Rollback) => ImageStatus::Rollback,
                     Some(Need::Standby) => ImageStatus::Standby,
                     None => ImageStatus::Unused,
@@ -262,6 +269,8 @@ impl Collector {
                 garbage.push(file);
             }
         }
+        let uploads = self.entries(UPLOADS)?.into_iter();
+        garbage.extend(uploads.filter(|entry| self.idle(entry) > UPLOAD_IDLE_MAX));
         let mut pinned = BTreeSet::new();
         for pins in &pulls {
             pinned.extend(lock(pins).iter().cloned());
@@ -304,7 +313,8 @@ impl Collector {
         uses.sort_by_key(|used| used.need);
         let mut needed = BTreeMap::new();
         for used in &uses {
-            let name = |bytes: &[u8]| entry_name(&Digest::of(bytes), used.secret.as_deref());
+            let secret = scope(&used.image, used.secret.as_deref());
+            let name = |bytes: &[u8]| entry_name(&Digest::of(bytes), secret.as_deref());
             let file = dir.join(REFS).join(name(used.image.as_bytes()));
             if let Some(manifest) = read_optional(&file)? {
                 for part in [MANIFESTS, UNPACKED] {
@@ -312,6 +322,14 @@ impl Collector {
                 }
             }
         }
+        let uploads = records.iter().filter_map(|(entry, record)| {
+            let marker = entry.join(HELD_FILE);
+            let name = service::uploaded::repository(&record.name);
+            marker
+                .exists()
+                .then(|| (self.idle(&marker), name, entry.clone()))
+        });
+        let held = held_uploads(uploads.collect());
         let mut images = Vec::new();
         for (entry, record) in records {
             let mut entries = vec![entry.clone()];
@@ -319,6 +337,11 @@ impl Collector {
             let mut need = None;
             if let Some(used) = needed.get(entry) {
                 (record.name, need) = (used.image.clone(), Some(used.need));
+            }
+            // No registry has an upload, so not even a standby copy of one is displaced.
+            let is_upload = service::uploaded::stack_of(&record.name).is_some();
+            if held.contains(entry) || is_upload && need.is_some() {
+                need = need.max(Some(Need::Rollback));
             }
             if !is_known || entries.iter().take(2).any(|own| active.contains(own)) {
                 need = Some(Need::Current);

@@ -62,9 +62,10 @@ impl Source {
     }
 }
 
-/// Whether `image` is a name in a registry, and not a path of the workers.
+/// Whether `image` is a name in a registry, and neither an upload nor a path of the workers.
 pub fn is_in_registry(image: &str) -> bool {
     matches!(Source::parse(image), Ok(Source::Registry(_)))
+        && service::uploaded::stack_of(image).is_none()
 }
 
 /// Whether `image` is a name in a registry that can move to other contents.

@@ -36,7 +36,12 @@ pub async fn targets(registries: &Images, image: &str) -> Result<Vec<String>, St
     }
     let verified = digest.expect(&Digest::of(&bytes), "its configuration");
     verified.map_err(|error| error.message)?;
-    let config: Config = serde_json::from_slice(&bytes).map_err(|error| error.to_string())?;
+    of_config(&bytes)
+}
+
+/// The `VOLUME`s in the configuration of an image.
+pub fn of_config(bytes: &[u8]) -> Result<Vec<String>, String> {
+    let config: Config = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
     let paths = config
         .config
         .and_then(|config| config.volumes)

@@ -24,7 +24,7 @@
 //! programs of operators; `overlay`, root file systems without a copy; `mounts`; `seccomp`, the
 //! filter for system calls; `network`, their namespaces and name files; `host`, what they get from
 //! the machine; [`shim`], their standard streams; [`image_volumes`]; `import`; `subpaths`; `copy`;
-//! `eviction`.
+//! `upload` and [`saved_image`], images without a registry; `eviction`.
 //!
 //! Caveats:
 //! - Files that a container writes outlive the attempt, but not the task.
@@ -63,6 +63,7 @@ mod mounts;
 mod network;
 mod overlay;
 mod pull;
+pub mod saved_image;
 mod seccomp;
 mod serve;
 pub mod shim;
@@ -74,6 +75,7 @@ mod tar_split;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tree;
+mod upload;
 mod zstd;
 
 pub use image::{is_in_registry, is_tag, pin};
@@ -110,6 +112,7 @@ use std::time::Duration;
 use store::{RECORD_FILE, Store, TaskImage};
 use worker_protocol::assignment::Assignment;
 use worker_protocol::image_source::BlobRequest;
+use worker_protocol::image_upload::{UploadRequest, UploadStatus};
 use worker_protocol::report::Exit;
 
 /// The exit code of a container after SIGKILL.
@@ -145,6 +148,7 @@ pub struct ContainerExecutor {
     runtime: ContainerRuntime,
     /// The image cache.
     store: Store,
+    uploads: upload::Jobs,
     disk_watch: Arc<Mutex<disk_pressure::DiskWatch>>,
     /// Whether overlay mounts work here. Tried with the first container.
     has_overlays: Arc<tokio::sync::OnceCell<bool>>,
@@ -196,6 +200,7 @@ impl ContainerExecutor {
             io_thread: env.io_threads.open("containers"),
             runtime: config.runtime,
             store,
+            uploads: Arc::default(),
             disk_watch: Arc::default(),
             has_overlays: Arc::default(),
             preparing: Preparing::default(),
@@ -538,6 +543,14 @@ impl Executor for ContainerExecutor {
 
     fn read_blob(&self, request: BlobRequest) -> BoxFuture<'static, Result<BlobPart, Error>> {
         Box::pin(serve::read_blob(self.store.clone(), request))
+    }
+
+    fn upload(
+        &self,
+        request: UploadRequest,
+        bytes: bytes::Bytes,
+    ) -> BoxFuture<'static, Result<UploadStatus, Error>> {
+        Box::pin(self.clone().receive(request, bytes))
     }
 
     fn images(&self) -> BoxFuture<'static, Result<NodeImages, Error>> {

@@ -2,12 +2,13 @@
 #![expect(clippy::disallowed_methods, reason = "runs on an I/O thread")]
 
 use super::files::{disk_error, make_dir, make_private, sync_tree};
-use super::image::{Config, Descriptor, Digest, Document, Source, is_in_registry, is_tag};
+use super::image::{Config, Descriptor, Digest, Document, Source, pinned};
 use super::layers::{self, Budget, Tap};
 use super::locks::wait_for_turn;
 use super::mounts::check_no_link;
 use super::overlay::LOWERS_MAX;
 use super::stack::Stack;
+use super::store::{BlobFile, scope};
 use super::store::{
     CachedImage, LayerRecord, Store, build_in, entry_name, unpacking, write_record,
 };
@@ -62,9 +63,13 @@ pub(super) async fn unpacked(
     image: &str,
     source: &Source,
 ) -> Result<(Vec<PathBuf>, CachedImage), ExecutorError> {
+    let store = &Store {
+        secret: scope(image, store.secret.as_deref()),
+        ..store.clone()
+    };
     let peers = lock(&store.peers)
         .clone()
-        .filter(|_| is_in_registry(image) && !is_tag(image));
+        .filter(|_| matches!(source, Source::Registry(_)) && pinned(image).is_some());
     let holders = peers.map(|peers| peers.holders(image, store.secret.as_deref()));
     let mut resolving = Box::pin(store.manifest(image, source));
     let failure = match store.clock.timeout(SILENCE_KNOWN, &mut resolving).await {
@@ -92,6 +97,9 @@ pub(super) async fn unpacked(
             tracing::info!(image, %address, "fetched an image from another worker");
             return fetched;
         };
+        if store.lacks_room.load(Ordering::Relaxed) {
+            return fetched;
+        }
         tracing::info!(image, %address, reason = ?error.message, "a worker cannot supply an image");
     }
     match failure {
@@ -174,15 +182,18 @@ pub(super) async fn store_image(
     .await
 }
 
-struct ChainLink {
+pub(super) struct ChainLink {
     /// Identifies the layer together with all below it, on which its unpacked form depends.
-    id: Digest,
+    pub(super) id: Digest,
     diff_id: Option<Digest>,
 }
 
 /// A layer is known by its diff id, so its compression does not matter. Hand-made images may lack
 /// diff ids. Either digest is verified before a layer gets its name.
-fn chain(layers: &[Descriptor], diff_ids: &[String]) -> Result<Vec<ChainLink>, ExecutorError> {
+pub(super) fn chain(
+    layers: &[Descriptor],
+    diff_ids: &[String],
+) -> Result<Vec<ChainLink>, ExecutorError> {
     let mut chain: Vec<ChainLink> = Vec::new();
     for (index, layer) in layers.iter().enumerate() {
         let diff_id = diff_ids
@@ -233,10 +244,17 @@ impl NewLayer {
             let size = holder.size(&diff_id.to_string()).await;
             descriptor = descriptor.uncompressed(diff_id, size.map_err(temporary_error)?);
         }
-        let blob = self
-            .store
-            .blob(&self.image, source, &descriptor, io_thread)
-            .await?;
+        let is_upload = service::uploaded::stack_of(&self.image).is_some();
+        let blob = match (source, &self.diff_id) {
+            (Source::Layout(dir, _), Some(diff_id)) if is_upload => {
+                BlobFile::InLayout(super::upload::staged_layer(dir, diff_id))
+            }
+            _ => {
+                self.store
+                    .blob(&self.image, source, &descriptor, io_thread)
+                    .await?
+            }
+        };
         on_io_thread(io_thread, move || {
             // The job goes on if the pull is cancelled, and the next pull waits for it.
             let _own = own;

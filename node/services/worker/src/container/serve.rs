@@ -1,7 +1,7 @@
 //! Reads the blobs of stored images for other workers.
 
-use super::image::Digest;
-use super::store::{CachedImage, LayerRecord, Store, entry_name};
+use super::image::{Digest, Manifest};
+use super::store::{CachedImage, LayerRecord, Store, entry_name, scope};
 use super::store::{MANIFESTS, RECORD_FILE, REFS};
 use super::tar_split::Reader;
 use crate::image_peers::BlobPart;
@@ -27,23 +27,29 @@ pub(super) struct Cursor {
 }
 
 pub(super) async fn read_blob(store: Store, request: BlobRequest) -> Result<BlobPart, Error> {
-    let digest = Digest::parse(&request.digest);
-    let digest = digest.map_err(|error| Error::new(Code::InvalidArgument, error.message))?;
     let io_thread = store.io_threads.open("image-serve");
-    let part = io_thread.run(move || read(&store, &request, &digest)).await;
+    let part = io_thread.run(move || read(&store, &request)).await;
     let part = part.map_err(|closed| Error::new(Code::Overloaded, closed.to_string()))?;
     part.map_err(|error| Error::new(Code::NotFound, format!("cannot read the blob: {error}")))
 }
 
 /// Finds only blobs of the ticket's image. Nothing is pinned: after a collection, the reader gets
 /// an error and tries another worker.
-fn read(store: &Store, request: &BlobRequest, digest: &Digest) -> io::Result<BlobPart> {
+fn read(store: &Store, request: &BlobRequest) -> io::Result<BlobPart> {
     let (ticket, offset) = (&request.ticket, request.offset);
+    let secret = scope(&ticket.image, ticket.secret.as_deref());
     let entry = |part: &str, bytes: &[u8]| {
-        let name = entry_name(&Digest::of(bytes), ticket.secret.as_deref());
+        let name = entry_name(&Digest::of(bytes), secret.as_deref());
         store.dir.join(part).join(name)
     };
     let manifest = fs::read(entry(REFS, ticket.image.as_bytes()))?;
+    let digest = &match request.digest.as_str() {
+        "" => serde_json::from_slice::<Manifest>(&manifest)?
+            .config
+            .digest(),
+        text => Digest::parse(text),
+    }
+    .map_err(|error| io::Error::other(error.message))?;
     let dir = entry(MANIFESTS, &manifest);
     if let Ok(document) = fs::read(dir.join(digest.hex())) {
         let size = document.len() as u64;

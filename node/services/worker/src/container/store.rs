@@ -68,6 +68,9 @@ pub(super) const RECORD_FILE: &str = "image.json";
 pub(super) const LAYER_FILE: &str = "layer.json";
 /// Its modification time is that of the image's last use.
 pub(super) const USED_FILE: &str = "used";
+/// Its modification time is that of the image's last upload.
+pub(super) const HELD_FILE: &str = "held";
+pub(super) const UPLOADS: &str = "uploads";
 pub(super) const REFS: &str = "refs";
 pub(super) const MANIFESTS: &str = "manifests";
 pub(super) const LAYERS: &str = "layers";
@@ -389,6 +392,11 @@ impl Store {
         if let (Some(last), true) = (&last, pinned.is_some()) {
             return Ok((last.clone(), None));
         }
+        if service::uploaded::stack_of(reference).is_some() && self.holder.is_none() {
+            return Err(temporary_error(format!(
+                "no reachable worker can supply {reference}: push it again"
+            )));
+        }
         let silence = match last {
             Some(_) => SILENCE_KNOWN,
             None => SILENCE,
@@ -575,6 +583,12 @@ impl BlobFile {
 pub(super) fn entry_name(digest: &Digest, secret: Option<&str>) -> String {
     let own = secret.map(|secret| Digest::of(format!("{digest} {secret}").as_bytes()));
     own.as_ref().unwrap_or(digest).hex().to_owned()
+}
+
+/// The `secret` of [`entry_name`] for `image`. Uploads are likewise private to their stack.
+pub(super) fn scope(image: &str, secret: Option<&str>) -> Option<String> {
+    let of_stack = service::uploaded::stack_of(image).map(|stack| format!("stack {stack}"));
+    of_stack.or(secret.map(str::to_owned))
 }
 
 fn read_cached(cache: &Path, dir: &Path) -> Option<(Vec<PathBuf>, CachedImage)> {

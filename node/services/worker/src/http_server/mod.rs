@@ -188,6 +188,10 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
         let served = image_route::serve(server, peer, request).await;
         return served.unwrap_or_else(|error| refused(&error));
     }
+    if request.method() == Method::POST && path == worker_protocol::image_upload::PATH {
+        let served = image_route::upload(server, peer, request).await;
+        return served.unwrap_or_else(|error| refused(&error));
+    }
     if request.method() != Method::GET {
         let error = Error::new(
             Code::InvalidArgument,

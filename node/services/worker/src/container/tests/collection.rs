@@ -144,3 +144,45 @@ async fn an_image_of_version_0_1_stays_usable_until_it_is_collected() {
     worker.prune(&[]);
     assert!(worker.entries("unpacked").is_empty());
 }
+
+#[tokio::test]
+async fn an_upload_sends_only_what_its_stack_lacks_and_the_newest_two_are_held() {
+    let worker = TestWorker::new();
+    let (executor, mut pushed) = (&worker.executor, Vec::new());
+    for (stack, version, expected) in [("a", "1", 2), ("a", "2", 1), ("a", "3", 1), ("b", "3", 2)] {
+        let layers = [archive(&[("lib", "1")]), archive(&[("version", version)])];
+        let ids = layers.each_ref().map(|layer| Digest::of(layer).to_string());
+        let config = Bytes::from(json!({ "rootfs": { "diff_ids": ids } }).to_string());
+        let digest = Digest::of(&upload::manifest_of(&config).unwrap().0);
+        let (image, mut sent) = (format!("seaworthy.local/{stack}/app@{digest}"), 0);
+        loop {
+            let request = UploadRequest::Store {
+                image: image.clone(),
+                sources: Vec::new(),
+            };
+            let diff_id = match executor.upload(request, config.clone()).await.unwrap() {
+                UploadStatus::Stored => break,
+                UploadStatus::InProgress => continue,
+                UploadStatus::Missing { diff_ids } => diff_ids[0].clone(),
+            };
+            let layer = layers[usize::from(diff_id == ids[1])].clone();
+            let request = UploadRequest::Write {
+                image: image.clone(),
+                diff_id,
+                offset: 0,
+                is_last: true,
+            };
+            executor.upload(request, layer.into()).await.unwrap();
+            sent += 1;
+        }
+        assert_eq!(sent, expected, "{stack} {version}");
+        pushed.push(image);
+        // File times are coarse.
+        executor.clock.sleep(Duration::from_millis(30)).await;
+    }
+    worker.prune(&[]);
+    assert!(worker.prepare(&pushed[0]).await.is_err());
+    worker.prepare(&pushed[1]).await.unwrap();
+    assert_eq!(worker.read("9/bundle/rootfs/version"), "2");
+    assert!(worker.entries("uploads").is_empty());
+}
