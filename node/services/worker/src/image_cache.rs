@@ -17,6 +17,7 @@ const SMALL_DISK_BYTES: u64 = 384 << 20;
 /// Disk pressure spares what was used this recently, such as the layers of an interrupted pull.
 const IDLE_MIN: Duration = Duration::from_secs(60);
 const HELD_VERSIONS_MAX: usize = 2;
+const HELD_PER_STACK_MAX: usize = 64;
 const HELD_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// How long an unused image stays on a disk with enough space.
 const IDLE_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
@@ -177,7 +178,13 @@ pub fn held_uploads<K: Ord>(mut uploads: Vec<(Duration, &str, K)>) -> BTreeSet<K
     for (age, name, key) in uploads {
         let count = counts.entry(name).or_default();
         *count += 1;
-        if *count <= HELD_VERSIONS_MAX && age < HELD_AGE_MAX {
+        if *count > HELD_VERSIONS_MAX || age >= HELD_AGE_MAX {
+            continue;
+        }
+        let stack = service::uploaded::stack_of(name).unwrap_or_default();
+        let of_stack = counts.entry(stack).or_default();
+        *of_stack += 1;
+        if *of_stack <= HELD_PER_STACK_MAX {
             held.insert(key);
         }
     }

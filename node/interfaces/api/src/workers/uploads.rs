@@ -73,6 +73,9 @@ pub(crate) async fn push(call: ApiRequest, body: PushRequest) -> Result<PushAnsw
         }
     }
     answer.complete = targets.iter().all(|(_, name)| answer.stored.contains(name));
+    if !answer.stored.is_empty() {
+        crate::access::audit::record_access(&call, "image.pushed", &image);
+    }
     Ok(answer)
 }
 

@@ -71,6 +71,9 @@ impl ContainerExecutor {
                 let (store, dir) = self.staging(&image);
                 let io_thread = store.io_threads.open("image-upload");
                 on_io_thread(&io_thread, move || {
+                    if offset > store.bytes_max {
+                        return Err(permanent_error("a layer exceeds --image-size-max"));
+                    }
                     let file = staged_layer(&dir, &Digest::parse(&diff_id)?);
                     store
                         .make_room(bytes.len() as u64)
