@@ -103,9 +103,9 @@ def test_a_worker_gets_an_image_from_another_one_without_the_registry(new_cluste
     placement = "{placement: {constraints: [node.labels.app == yes]}, mode: global}"
     cluster.apply(f"name: t\nservices:\n  app: {{image: 'app:1', deploy: {placement}}}\n")
     monkeypatch.setattr(registry, "blobs", {})
+    assert "app" not in cluster.cli("image ls --node m2")
     cluster.cli("node label m2 app=yes")
     cluster.cli("service ls", prints="2/2", seconds=60)
-    assert "fetched an image from another worker" in cluster["m2"].log()
 
 
 def save(*layers):
