@@ -26,9 +26,9 @@ const page = await browser.newPage({ viewport: { width: 1280, height: 860 }, ign
 const secureUrl = url.replace("http:", "https:");
 page.setDefaultTimeout(20_000);
 page.on("pageerror", (error) => check(false, `script error: ${error.message}`));
-// The browser also logs each refused request, and the login page is made of them.
+// The browser also logs each refused request, as at the login, or for the log of a removed task.
 page.on("console", (message) => {
-  const isRefusal = message.text().includes("status of 403");
+  const isRefusal = /status of 40[34]/.test(message.text()) && message.location().url.includes("/v1/");
   if (message.type() === "error" && !isRefusal) check(false, `console: ${message.text()}`);
 });
 page.on("request", (request) => {
@@ -41,6 +41,8 @@ const see = (text, options) => page.getByText(text, options).first().waitFor(opt
 const shot = (name) => page.screenshot({ path: `${shots}/${name}.png` });
 const headline = (name) => page.getByRole("heading", { level: 1, name }).waitFor({ timeout: 90_000 });
 const click = (name) => page.getByRole("button", { name, exact: true }).click();
+const confirmButton = (name) => page.getByRole("dialog").getByRole("button", { name });
+const confirm = (name) => click(name).then(() => confirmButton(name).click());
 
 /** Lets axe judge the page as it is, in both colour schemes, and looks at it on a phone. */
 async function judge(name) {
@@ -144,6 +146,32 @@ await page.getByRole("row", { name: /posts.* blog-site/ }).waitFor();
 await judge("stacks");
 seaworthy("stack", "rm", "blog");
 
+// Daily work on a stack: logs, the size and backup of its volume, restart, stop, start and removal.
+const script = "head -c 3M /dev/zero > $$SEAWORTHY_VOLUME_WIKI_PAGES/a; echo up $$$$; echo warned >&2; exec sleep 1000";
+const wiki = { "x-process": true, "x-backup": true, command: ["sh", "-c", script], volumes: ["pages:/pages"] };
+writeFileSync(`${shots}/compose.yaml`, JSON.stringify({ services: { app: wiki }, volumes: { pages: {} } }));
+seaworthy("apply", "-f", `${shots}/compose.yaml`, "--name", "wiki", "--wait");
+await page.getByRole("link", { name: "wiki", exact: true }).click();
+await see("wiki-app.1 warned");
+await page.getByRole("row", { name: /wiki-pages.* 3.0 MiB never/ }).waitFor();
+seaworthy("backup", "create", "--storage", `${shots}/backups`, "--without-secrets");
+await page.getByRole("row", { name: /wiki-pages.* \d+ s ago/ }).waitFor();
+await confirm("Restart");
+await page.getByText(/wiki-app.1 up \d+/).nth(1).waitFor();
+await judge("stack");
+await confirm("Stop");
+await see("stopped", { exact: true });
+await go("services/wiki-app");
+await click("Start");
+await click("Scale to 1");
+await see("1/1");
+await click("Remove");
+await judge("remove");
+await page.keyboard.press("Enter");
+check(seaworthy("service", "ls").includes("wiki-app"), "Enter alone removes nothing");
+await confirm("Remove");
+await see("There is no service with this name");
+
 // Update and roll back.
 await go("services/mail");
 await click("Update");
@@ -207,9 +235,11 @@ const node = ["--constraint", "node.name!=w4", "--wait", "--", process.execPath,
 seaworthy("service", "create", "stock", "-p", String(Number(port) + 1), ...node, server);
 seaworthy("service", "create", "report", "--upstream", `shop:${port}`, "--upstream", "stock:81", ...node, calls);
 await page.getByRole("row", { name: /report → shop [1-9]\d* 0$/ }).waitFor();
-for (const hasText of [/Processor \d/, /Memory [1-9]\d* MiB/, /Requests [\d.]*[1-9]/, "Errors 0/s"])
-  await page.locator("figure", { hasText, has: page.locator("path[d*=L]") }).waitFor();
-check(true, "the charts of a service have lines");
+for (const hasText of [/CPU \d/, /Memory [1-9]\d* MiB/, /Requests [\d.]*[1-9]/, "Errors 0/s"])
+  await page.locator("figure", { hasText, has: page.locator("path[d*=L]") }).waitFor({ timeout: 40_000 });
+await page.reload();
+await page.locator("figure path[d*=L]").first().waitFor({ state: "attached", timeout: 4_000 });
+check(true, "the charts of a service have lines as soon as its page opens");
 await judge("traffic");
 await go("services");
 await page.getByRole("row", { name: /report → stock [1-9]\d* [1-9]\d*$/ }).waitFor();
@@ -252,8 +282,10 @@ await page.keyboard.press("Tab");
 await page.keyboard.press("Enter");
 await headline("w2");
 check(true, "keys lead to the page of w2");
+await page.locator("figure", { hasText: /Disk \(.*\) [1-9]/ }).waitFor();
 await judge("node");
 await go("nodes");
+await page.getByRole("row", { name: /w2.* \d+ % \d+ % \d+ %/ }).waitFor();
 await judge("nodes");
 await go("events");
 await judge("events");
@@ -339,6 +371,12 @@ check(kept === `0  ${secureUrl}/#/services`, "the key is in no cookie, address o
 await click("Log out");
 await page.getByLabel("API key").waitFor();
 check(true, "login and logout over HTTPS");
+await page.getByLabel("API key").fill(seaworthy("key", "create", "bob", "--grant", "read").match(/swk-\S+/)[0]);
+await click("Log in");
+await page.getByRole("link", { name: "later", exact: true }).click();
+await click("Stop");
+await page.getByRole("dialog").getByText("operate").waitFor();
+check(await confirmButton("Stop").isDisabled(), "a reader cannot stop a service, and learns why");
 
 await browser.close();
 console.log(problems.length ? `web: ${problems.length} problems` : "web: everything works");

@@ -44,6 +44,17 @@ pub struct HostInfo {
     pub platform: String,
 }
 
+/// What all processes of a machine use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HostUsage {
+    /// CPU time of all cores since boot: in use, and in total. The unit is arbitrary.
+    pub busy_ticks: u64,
+    pub total_ticks: u64,
+    /// Without caches that the kernel can drop.
+    pub memory_bytes: u64,
+    pub memory_bytes_max: u64,
+}
+
 /// The container runtime of a machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContainerRuntime {
@@ -86,6 +97,8 @@ pub struct ResourceUsage {
     pub process: Option<fn() -> Option<Usage>>,
     /// Lists the threads. It reads files, so it belongs into a job of an I/O thread.
     pub threads: Option<fn() -> Vec<ThreadUsage>>,
+    /// Reads files, too.
+    pub host: Option<fn() -> Option<HostUsage>>,
     /// Set by the program, which owns the allocator and the signals.
     pub profiler: Option<Profiler>,
     /// When the node was restarted after its latest consecutive crashes, in milliseconds since the

@@ -52,7 +52,7 @@ use crate::tokens::{TokenCreated, TokenRequest, TokensAnswer};
 use crate::traffic::{CallsAnswer, TrafficAnswer};
 use crate::txn::{TxnAnswer, TxnRequest};
 use crate::upgrade::{RestartAnswer, UpgradeAnswer, UpgradeRequest};
-use crate::usage::UsageAnswer;
+use crate::usage::{NodesUsageAnswer, UsageAnswer};
 use crate::volumes::*;
 use crate::webhooks::{WebhookRequest, WebhookTested, WebhooksAnswer};
 use crate::what_if::{RisksAnswer, WhatIfAnswer, WhatIfRequest};

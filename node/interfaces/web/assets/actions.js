@@ -16,13 +16,79 @@ export function ServiceActions({ service }) {
   if (service.removing) return null;
   return html`
     <div class="actions">
-      ${service.mode === "replicated" && button("Scale", Scale)}
+      ${service.mode === "replicated" && button(service.spec.replicas === 0 ? "Start" : "Scale", Scale)}
       ${button("Update", Update)}
       ${phase === "running" && button("Pause", Pause)}
       ${phase === "paused" && button("Continue", Continue)}
       ${service.previous_version !== undefined && button("Roll back", RollBack)}
+      <${Lifecycle} name=${service.name} services=${[service]} />
       ${dialog}
     </div>
+  `;
+}
+
+const isStopped = (service) => service.mode === "replicated" && service.spec.replicas === 0;
+
+/** What can be done to one service, and to all of a stack. */
+const LIFECYCLE = [
+  {
+    verb: "Restart",
+    appliesTo: (service) => ["replicated", "global"].includes(service.mode) && !isStopped(service),
+    effect: "Replaces the tasks by their update policy. A service with a volume is down meanwhile.",
+    run: (path) => send("POST", `${path}/restart`),
+  },
+  {
+    verb: "Stop",
+    isDestructive: true,
+    appliesTo: (service) => service.mode === "replicated" && !isStopped(service),
+    effect: "Scales to 0 replicas. Settings and volumes stay, and Start on a service's page runs it again.",
+    run: (path) => send("POST", `${path}/scale`, { body: { replicas: 0 } }),
+  },
+  {
+    verb: "Remove",
+    isDestructive: true,
+    appliesTo: () => true,
+    effect: "Stops the tasks, and deletes settings and earlier versions for good. Volumes and secrets stay.",
+    run: (path, { id, version }) => send("DELETE", path, { headers: { "if-match": `"${id}-${version}"` } }),
+  },
+];
+
+export function Lifecycle({ name, services }) {
+  const [dialog, setDialog] = useState(null);
+  const buttons = LIFECYCLE.map((action) => {
+    const targets = services.filter((service) => !service.removing && action.appliesTo(service));
+    const others = services.filter((service) => !targets.includes(service) && service.running_tasks > 0);
+    const open = () => setDialog(html`<${Confirm} ...${{ name, action, targets, others }} close=${() => setDialog(null)} />`);
+    return targets.length > 0 && html`<button key=${action.verb} onClick=${open}>${action.verb}</button>`;
+  });
+  return html`${buttons}${dialog}`;
+}
+
+function Confirm({ name, action, targets, others, close }) {
+  const [check, setCheck] = useState(null);
+  // A second attempt continues where the first one has failed.
+  const [left] = useState([...targets]);
+  useEffect(() => {
+    // All three need the permission of a removal. It is checked first, so no stack is half changed.
+    const changes = targets.map((service) => ({ type: "remove_service", name: service.name }));
+    send("POST", "/v1/check", { body: { changes } }).then(
+      () => setCheck({}),
+      (error) => setCheck(error.status === 403 ? { error } : {}),
+    );
+  }, []);
+  const run = async () => {
+    for (; left.length > 0; left.shift()) await action.run(`/v1/services/${encodeURIComponent(left[0].name)}`, left[0]);
+  };
+  return html`
+    <${Dialog} title=${`${action.verb} ${name}`} verb=${action.verb} isDestructive=${action.isDestructive} close=${close}
+      run=${check && !check.error && run}>
+      <p>${action.effect}</p>
+      <ul class="changes">
+        ${targets.map((service) => html`<li><b>${service.name}</b> ${plural(service.desired_tasks, "task")}</li>`)}
+      </ul>
+      ${others.length > 0 && html`<p>Not affected: ${others.map((service) => service.name).join(", ")}.</p>`}
+      <${Problem} error=${check?.error} />
+    </${Dialog}>
   `;
 }
 
@@ -42,7 +108,7 @@ export function NodeActions({ node, tasks }) {
  * A modal dialog with a form. `run` makes the change; without it, there is nothing to change yet.
  * The browser keeps the focus inside, and closes it with Escape.
  */
-function Dialog({ title, verb, run, close, children }) {
+function Dialog({ title, verb, run, close, isDestructive, children }) {
   const dialog = useRef(null);
   const [problem, setProblem] = useState(null);
   const [isBusy, setBusy] = useState(false);
@@ -71,7 +137,7 @@ function Dialog({ title, verb, run, close, children }) {
         <${Problem} error=${problem} />
         <div class="buttons">
           <button type="button" onClick=${close}>Cancel</button>
-          <button type="submit" class="primary" disabled=${!run || isBusy}>${verb}</button>
+          <button type="submit" class=${isDestructive ? "primary destructive" : "primary"} disabled=${!run || isBusy}>${verb}</button>
         </div>
       </form>
     </dialog>
@@ -143,7 +209,7 @@ function Plan({ plan, error }) {
 }
 
 function Scale({ service, path, close }) {
-  const [replicas, setReplicas] = useState(service.spec.replicas);
+  const [replicas, setReplicas] = useState(service.spec.replicas || 1);
   const isValid = Number.isInteger(replicas) && replicas >= 0;
   const isNew = isValid && replicas !== service.spec.replicas;
   const answer = usePlan(isNew ? { ...service.spec, replicas } : null);

@@ -14,14 +14,14 @@ import { EventLog } from "./events.js";
 import { Node, Nodes } from "./nodes.js";
 import { Overview } from "./overview.js";
 import { Service, Services } from "./services.js";
-import { Stacks } from "./stacks.js";
+import { Stack, Stacks } from "./stacks.js";
 import { Task, Tasks } from "./tasks.js";
 import { Topic, Topics } from "./topics.js";
 import { WhatIf } from "./what-if.js";
 
 const PAGES = [
   { name: "Overview", path: "", list: Overview },
-  { name: "Stacks", path: "stacks", list: Stacks },
+  { name: "Stacks", path: "stacks", list: Stacks, item: (name) => html`<${Stack} name=${name} key=${name} />` },
   {
     name: "Services",
     path: "services",

@@ -3,6 +3,7 @@
 import { html, useMemo, useState } from "./ui.js";
 import { state } from "./cluster.js";
 import { NodeActions } from "./actions.js";
+import { Charts, useNodesUsage } from "./charts.js";
 import { Ago, Events, Facts, Filter, State, Table } from "./parts.js";
 import { TaskTable } from "./tasks.js";
 import { Effects } from "./what-if.js";
@@ -21,6 +22,21 @@ function resources({ worker }) {
   return `${cores(reserved.cpu_milli)} of ${cores(capacity.cpu_milli)} CPU, ${memory}`;
 }
 
+/** A column with the share of a machine's resource that is in use. */
+const meter = (name, percentOf) => ({
+  name,
+  width: "7.5rem",
+  wide: true,
+  cell({ usage }) {
+    if (!usage?.latest) return "";
+    const percent = Math.round(percentOf(usage.latest, usage));
+    return html`<span class="share ${percent >= 90 ? "less" : ""}">
+      <span class="number">${percent} %</span>
+      <span class="bar" aria-hidden="true"><span style=${{ width: `${percent}%` }}></span></span>
+    </span>`;
+  },
+});
+
 const COLUMNS = [
   { name: "Name", width: "minmax(6rem, 1fr)", cell: (node) => node.name, class: "name" },
   { name: "Role", width: "5.5rem", cell: (node) => node.role, wide: true },
@@ -30,7 +46,9 @@ const COLUMNS = [
     cell: (node) => html`<${State} state=${nodeState(node)} />`,
   },
   { name: "Tasks", width: "4rem", cell: (node) => node.worker?.tasks ?? "", class: "number" },
-  { name: "Reserved", width: "minmax(0, 1.6fr)", cell: resources, class: "dim", wide: true },
+  meter("CPU", (used) => used.cpu_percent),
+  meter("Memory", (used, all) => (100 * used.memory_bytes) / all.memory_bytes_max),
+  meter("Disk", (used, all) => (100 * used.disk_bytes) / all.disk_bytes_max),
   { name: "Labels", width: "minmax(0, 1fr)", cell: labels, class: "dim", wide: true },
   {
     name: "Address",
@@ -48,12 +66,14 @@ export function Nodes() {
     const fits = (node) => text(node).toLowerCase().includes(filter);
     return state.nodes.filter(fits).sort((a, b) => a.role.localeCompare(b.role) || byName(a, b));
   }, [state.changes.nodes, filter]);
+  const usage = useNodesUsage().value?.nodes;
+  const rows = nodes.map((node) => ({ ...node, usage: node.worker && usage?.[node.name] }));
   return html`
     <header class="page">
       <h1>Nodes</h1>
       <${Filter} value=${filter} onChange=${setFilter} label="Filter by name, state or label" />
     </header>
-    <${Table} label="Nodes" columns=${COLUMNS} items=${nodes} keyOf=${(node) => `${node.role}${node.id}`}
+    <${Table} label="Nodes" columns=${COLUMNS} items=${rows} keyOf=${(node) => `${node.role}${node.id}`}
       href=${(node) => `#/nodes/${encodeURIComponent(node.name)}`} empty="No nodes match." />
   `;
 }
@@ -84,6 +104,7 @@ export function Node({ name }) {
       worker && labels(node) && ["Labels", labels(node)],
       worker && ["Since", html`<${Ago} ms=${worker.changed_ms} />`],
     ]} />
+    ${worker && html`<${Charts} node=${name} />`}
     ${worker && html`<section><h2>Tasks</h2><${TaskTable} tasks=${tasks} of="node" /></section>`}
     <${Effects} target=${name} />
     ${worker && html`<section><h2>Events</h2><${Events} events=${events} empty="No recent events." /></section>`}

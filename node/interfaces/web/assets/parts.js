@@ -171,6 +171,7 @@ const BAD_EVENTS = [
   "task.rejected",
   "node.down",
   "certificate.failed",
+  "backup.failed",
   "service.rolled_back",
 ];
 export const eventKind = ({ kind }) => (BAD_EVENTS.includes(kind) ? "bad" : "");

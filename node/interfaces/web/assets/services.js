@@ -5,16 +5,15 @@ import { get } from "./client.js";
 import { state } from "./cluster.js";
 import { ServiceActions } from "./actions.js";
 import { Charts } from "./charts.js";
+import { Logs } from "./logs.js";
 import { Ago, Events, Facts, Filter, Share, State, Table, usePoll } from "./parts.js";
 import { Ports } from "./stacks.js";
-import { Output, TaskTable } from "./tasks.js";
+import { TaskTable } from "./tasks.js";
 import { Calls, Traffic } from "./traffic.js";
 import { byName, missesTasks, program, serviceState } from "./words.js";
 
 /** Pause between two readings of the explanation. */
 const EXPLAIN_MS = 2_000;
-/** How long the output of a failed task stays on the page of a service that runs again. */
-const CRASH_SHOWN_MS = 300_000;
 
 const COLUMNS = [
   { name: "Name", width: "minmax(7rem, 1.2fr)", cell: (one) => one.name, class: "name" },
@@ -69,7 +68,6 @@ export function Service({ name }) {
   if (!service)
     return html`<h1>Service ${name}</h1><p class="empty">There is no service with this name.</p>`;
   const { spec, rollout } = service;
-  const crashed = lastCrashed(service, tasks);
   const events = state.events.filter((event) => event.service_id === service.id).slice(0, 40);
   return html`
     <header class="page">
@@ -78,6 +76,7 @@ export function Service({ name }) {
     </header>
     <${Facts} facts=${[
       ["Running", html`<${Share} have=${service.running_tasks} want=${service.desired_tasks} />`],
+      spec.stack && ["Stack", html`<a href=${`#/stacks/${encodeURIComponent(spec.stack)}`}>${spec.stack}</a>`],
       ["Version", service.version],
       ["Updated", html`<${Ago} ms=${service.updated_ms} /> ago`],
       ["Program", html`<code>${program(spec)}</code>`],
@@ -86,12 +85,12 @@ export function Service({ name }) {
     <${Rollout} service=${service} rollout=${rollout} />
     <${Explanation} service=${service} tasks=${tasks} />
     ${spec.routes?.some((route) => route.certificate === "acme") && html`<${Certificates} name=${name} />`}
-    <${Charts} service=${service} />
+    <${Charts} service=${name} />
     <section>
       <h2>Tasks</h2>
       <${TaskTable} tasks=${tasks} of="service" />
     </section>
-    ${crashed && html`<${Output} task=${crashed} key=${crashed.id} title=${`Output of ${name}.${crashed.slot}, which has failed`} />`}
+    <${Logs} services=${[service]} key=${service.id} />
     <${Traffic} name=${name} />
     <div class="columns even">
       <section>
@@ -101,14 +100,6 @@ export function Service({ name }) {
       <${Specification} spec=${spec} key=${service.id} />
     </div>
   `;
-}
-
-/** The newest task that has failed, unless the service has been well for a while. */
-function lastCrashed(service, tasks) {
-  const isCurrent = (task) => missesTasks(service) || Date.now() - task.changed_ms < CRASH_SHOWN_MS;
-  const hasFailed = (task) =>
-    task.state === "failed" || (task.desired === "run" && (task.restarting || task.attempts > 1));
-  return tasks.filter((task) => hasFailed(task) && isCurrent(task)).sort((a, b) => b.id - a.id)[0];
 }
 
 function Certificates({ name }) {

@@ -1,10 +1,13 @@
 // Stacks with their services and ports, and volumes.
 
 import { html } from "./ui.js";
-import { getList } from "./client.js";
+import { get, getList } from "./client.js";
 import { state } from "./cluster.js";
-import { Share, State, Table, usePoll } from "./parts.js";
-import { byName, serviceState } from "./words.js";
+import { Lifecycle } from "./actions.js";
+import { useNodesUsage } from "./charts.js";
+import { Logs } from "./logs.js";
+import { Ago, Facts, Share, State, Table, usePoll } from "./parts.js";
+import { byName, duration, serviceState, size } from "./words.js";
 
 const link = (kind, name) => html`<a href=${`#/${kind}/${encodeURIComponent(name)}`}>${name}</a>`;
 const spaced = (items) => items.map((item, at) => html`${at > 0 && ", "}${item}`);
@@ -63,13 +66,20 @@ const VOLUME_COLUMNS = [
     width: "minmax(0, 2fr)",
     cell: (one) => spaced(one.services.map((name) => link("services", name))),
     class: "links",
+    wide: true,
+  },
+  { name: "Size", width: "minmax(4rem, 1fr)", cell: volumeSize, class: "number" },
+  {
+    name: "Last backup",
+    width: "minmax(5rem, 1fr)",
+    cell: ({ backupMs }) => (backupMs ? html`<${Ago} ms=${backupMs} /> ago` : "never"),
+    class: "number",
   },
 ];
 
 export function Stacks() {
   const services = [...state.services.values()].filter((one) => one.spec.stack).sort(byName);
   const stacks = [...Map.groupBy(services, (one) => one.spec.stack)];
-  const { value: volumes, error } = usePoll(() => getList("/v1/volumes?consistency=local", "volumes"), []);
   return html`
     <header class="page"><h1>Stacks and volumes</h1></header>
     ${
@@ -78,17 +88,69 @@ export function Stacks() {
     }
     ${stacks.map(
       ([name, members]) => html`<section key=${name}>
-        <h2>Stack ${name}</h2>
+        <h2>Stack ${link("stacks", name)}</h2>
         <${Table} label=${`Services of ${name}`} columns=${SERVICE_COLUMNS} items=${members} keyOf=${(one) => one.id} />
       </section>`,
     )}
+    <${Volumes} />
+  `;
+}
+
+export function Stack({ name }) {
+  const services = [...state.services.values()].filter((service) => service.spec.stack === name).sort(byName);
+  return html`
+    <header class="page">
+      <h1>Stack ${name}</h1>
+      <div class="actions"><${Lifecycle} name=${`stack ${name}`} services=${services} /></div>
+    </header>
+    <${Table} label="Services" columns=${SERVICE_COLUMNS} items=${services} keyOf=${(service) => service.id}
+      empty="This stack has no services." />
+    ${services.length > 0 && html`<${Logs} services=${services} />`}
+    <${Volumes} stack=${name} />
+  `;
+}
+
+function volumeSize({ usedBytes, size_bytes: limit, worker_path }) {
+  const used = usedBytes === undefined || worker_path ? "–" : size(usedBytes);
+  return limit ? `${used} of ${size(limit)}` : used;
+}
+
+/** All volumes, or those of a `stack`. */
+function Volumes({ stack }) {
+  const read = () => Promise.all([getList("/v1/volumes?consistency=local", "volumes"), get("/v1/backup?consistency=local")]);
+  const { value: [all, { status } = {}] = [], error } = usePoll(read, []);
+  const usage = useNodesUsage().value?.nodes;
+  const volumes = all?.filter((volume) => !stack || volume.stack === stack).map((volume) => ({
+    ...volume,
+    usedBytes: usage?.[volume.node]?.volumes_bytes[`${volume.name}.${volume.copy}`],
+    backupMs: status.volumes_ms[volume.name],
+  }));
+  return html`
     <section>
       <h2>Volumes</h2>
       ${error && html`<p class="problem">${error.message}</p>`}
       ${
         volumes &&
-        html`<${Table} label="Volumes" columns=${VOLUME_COLUMNS} items=${volumes} keyOf=${(one) => one.name} empty="No volumes." />`
+        html`<${Table} label="Volumes" columns=${VOLUME_COLUMNS} items=${volumes} keyOf=${(volume) => volume.name} empty="No volumes." />`
       }
     </section>
+    ${status && !stack && html`<${Backups} ...${status} />`}
   `;
 }
+
+const Backups = ({ schedule, scheduled, manual }) => html`
+  <section>
+    <h2>Backups</h2>
+    ${
+      schedule
+        ? html`<${Facts} facts=${[
+            ["Storage", schedule.storage],
+            ["Every", duration(schedule.interval_ms)],
+            ["Kept", schedule.keep],
+            ["Last good one", scheduled.last_good ? html`<${Ago} ms=${scheduled.last_good.ended_ms} /> ago` : "none yet"],
+          ]} />`
+        : html`<p class="empty">No schedule yet. Set one: <code>seaworthy backup schedule set --storage s3://BUCKET</code></p>`
+    }
+    ${[scheduled, manual].map(({ failure }) => failure && html`<p class="note problem">Failed: ${failure.error}</p>`)}
+  </section>
+`;

@@ -110,7 +110,7 @@ const OUTPUT_CHARS_MAX = 400_000;
 const OUTPUT_MS = 1_000;
 
 /** The end of the task's output, followed while the task runs. */
-export function Output({ task, title = "Output" }) {
+function Output({ task }) {
   const [stream, setStream] = useState("stdout");
   const [output, setOutput] = useState({ text: "", problem: null });
   const view = useRef(null);
@@ -154,7 +154,7 @@ export function Output({ task, title = "Output" }) {
   return html`
     <section>
       <h2>
-        ${title}
+        Output
         <span class="choice" role="group" aria-label="Stream">
           ${["stdout", "stderr"].map(
             (name) =>
@@ -171,5 +171,5 @@ export function Output({ task, title = "Output" }) {
 }
 
 /** Bytes that are no UTF-8: what can be read of them. */
-const decode = (base64) =>
+export const decode = (base64) =>
   new TextDecoder().decode(Uint8Array.from(atob(base64), (char) => char.charCodeAt(0)));

@@ -26,11 +26,13 @@ export function taskState(task) {
 export const hasEnded = ({ state }) =>
   ["complete", "failed", "rejected", "stopped"].includes(state);
 
-/** As `seaworthy service ls` says it. */
+/** As `seaworthy service ls` says it, except for `stopped`. */
 export function serviceState(service) {
   const phases = { running: "rolling out", paused: "paused", rolling_back: "rolling back" };
   const phase = phases[service.rollout.phase];
   if (service.removing) return { word: "removing", kind: "busy" };
+  if (service.converged && service.mode === "replicated" && service.spec.replicas === 0)
+    return { word: "stopped", kind: "off" };
   if (missesTasks(service) && !phase) return { word: "missing tasks", kind: "bad" };
   if (service.rebalancing) return { word: "rebalancing", kind: "busy" };
   if (service.converged) return { word: "converged", kind: "ok" };

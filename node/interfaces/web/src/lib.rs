@@ -58,6 +58,7 @@ assets! {
     "/web/icon.svg": SVG = "icon.svg";
     "/web/app.js": JAVASCRIPT = "app.js";
     "/web/charts.js": JAVASCRIPT = "charts.js";
+    "/web/logs.js": JAVASCRIPT = "logs.js";
     "/web/ui.js": JAVASCRIPT = "ui.js";
     "/web/client.js": JAVASCRIPT = "client.js";
     "/web/cluster.js": JAVASCRIPT = "cluster.js";

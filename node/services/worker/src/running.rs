@@ -371,6 +371,7 @@ fn begin(
         dir: config.data_dir,
     };
     let server = http_server::Server {
+        history: http_server::history::History::new(env, size_limits.dir.clone()),
         snapshots: Snapshots::new(env, &tasks, size_limits.clone(), writers),
         gate,
         transfers: Transfers::start(&tasks, env.clock.clone(), size_limits.clone()),

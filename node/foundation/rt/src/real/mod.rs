@@ -22,7 +22,7 @@ use crate::clock::{ClockDriver, Instant, Sleep};
 use crate::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
 use crate::journal::{Event, JournalSink};
 use crate::net::{BoxFuture, IpFilter, Listener, NetDriver, Stream};
-use crate::process::{ContainerRuntime, HostInfo, ResourceUsage, ThreadUsage, Usage};
+use crate::process::{ContainerRuntime, HostInfo, HostUsage, ResourceUsage, ThreadUsage, Usage};
 use crate::real::dial::{Resolver, connect_any};
 pub use crate::real::keeper::{KEEP, keep};
 use crate::real::processes::OsProcesses;
@@ -72,6 +72,7 @@ fn env_of(name: &str, has_keeper: bool) -> io::Result<Env> {
         process: ResourceUsage {
             process: Some(usage),
             threads: Some(threads),
+            host: Some(host_usage),
             profiler: None,
             crashes_ms: Vec::new(),
         },
@@ -505,6 +506,22 @@ fn usage() -> Option<Usage> {
         cpu_seconds: cpu_seconds(&text("stat")?)?,
         write_bytes: labelled(&io, "write_bytes:"),
         rss_bytes: labelled(&status, "VmRSS:").map(|kib| kib * 1024),
+    })
+}
+
+fn host_usage() -> Option<HostUsage> {
+    let stat = std::fs::read_to_string("/proc/stat").ok()?;
+    let memory = std::fs::read_to_string("/proc/meminfo").ok()?;
+    // The fourth and fifth are idle and iowait. Those after the eighth are part of the first two.
+    let fields = stat.split_whitespace().skip(1).take(8);
+    let ticks: Vec<u64> = fields.filter_map(|field| field.parse().ok()).collect();
+    let total_ticks: u64 = ticks.iter().sum();
+    let total_kib = labelled(&memory, "MemTotal:")?;
+    Some(HostUsage {
+        busy_ticks: total_ticks - ticks.get(3)? - ticks.get(4)?,
+        total_ticks,
+        memory_bytes: 1024 * total_kib.saturating_sub(labelled(&memory, "MemAvailable:")?),
+        memory_bytes_max: 1024 * total_kib,
     })
 }
 

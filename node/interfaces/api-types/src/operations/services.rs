@@ -117,6 +117,9 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns the processor time and memory of tasks, read from their workers.
     ShowUsage: GET "/v1/usage" -> Json<UsageAnswer>,
         Read, Read(Service), [OF_SERVICE, ON_NODE], [NotFound];
+    /// Returns what the machines use, and the last hour of a service or a node. Asks the workers.
+    ShowNodesUsage: GET "/v1/usage/nodes" -> Json<NodesUsageAnswer>,
+        Read, Read, [OF_SERVICE, ON_NODE], [NotFound];
 
     // Nodes, volumes, secrets, tokens and events.
 

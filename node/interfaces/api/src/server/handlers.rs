@@ -151,6 +151,7 @@ handlers! {
     ReadImage => crate::workers::uploads::read,
     PruneImages => crate::workers::images::prune,
     ShowUsage => crate::services::usage::usage,
+    ShowNodesUsage => crate::services::usage::of_nodes,
 
     ListNodes => nodes::list,
     ShowNode => nodes::show,

@@ -82,7 +82,10 @@ pub(crate) fn is_low(route: &Route) -> bool {
         || route.name.contains("List")
         || matches!(route.id, Id::PlanService | Id::ExplainService)
         || matches!(route.id, Id::PredictFaults | Id::ShowRisks)
-        || matches!(route.id, Id::ShowTaskLogs | Id::ShowUsage | Id::ShowImages)
+        || matches!(
+            route.id,
+            Id::ShowTaskLogs | Id::ShowUsage | Id::ShowNodesUsage | Id::ShowImages
+        )
         || matches!(route.id, Id::ShowTraffic | Id::ShowServiceTraffic)
 }
 

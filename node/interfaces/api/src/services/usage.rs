@@ -1,12 +1,13 @@
-//! The processor time and memory of tasks, as their workers measure them.
+//! What tasks and machines use, as their workers measure it.
 
 use crate::access::stacks::Visibility;
-use crate::server::request::ApiRequest;
+use crate::server::request::{ApiRequest, not_found};
 use crate::services::TaskFilter;
 use crate::services::logs::ask_json;
 use api_types::Call;
 use api_types::operations::ShowUsage;
-use api_types::usage::UsageAnswer;
+use api_types::params::{OF_SERVICE, ON_NODE};
+use api_types::usage::{NodeUsage, NodesUsageAnswer, UsageAnswer};
 use base::error::Error;
 use base::types::{TaskId, WorkerId};
 use fleet::Fleet;
@@ -40,6 +41,43 @@ pub(crate) async fn usage(call: ApiRequest) -> Result<UsageAnswer, Error> {
     while let Some(answer) = answers.next().await {
         match answer {
             Ok(answer) => all.tasks.extend(answer.tasks),
+            Err(error) => all.errors.push(error.message),
+        }
+    }
+    Ok(all)
+}
+
+pub(crate) async fn of_nodes(call: ApiRequest) -> Result<NodesUsageAnswer, Error> {
+    let (cluster, _) = call.cluster().await?;
+    let (api, fleet, node) = (&call.api, &cluster.fleet, call.get(&ON_NODE));
+    let query = match call.get(&OF_SERVICE) {
+        // The name of an existing service needs no escaping.
+        Some(name) if fleet.service(&name).is_some() => format!("?service={name}"),
+        Some(name) => {
+            let services = fleet.view.services.values();
+            let names = Vec::from_iter(services.map(|service| service.current.spec.name.as_str()));
+            return Err(not_found("service", &name, names.into_iter()));
+        }
+        None if node.is_some() => "?history".to_owned(),
+        None => String::new(),
+    };
+    let (mut all, mut asking) = (NodesUsageAnswer::default(), Vec::new());
+    for worker in fleet.view.workers.values() {
+        let (id, name) = (worker.id, worker.name.clone());
+        if node.as_ref().is_some_and(|wanted| *wanted != name) {
+            continue;
+        }
+        if worker.status == scheduler::model::Status::Down {
+            all.errors.push(format!("worker {name} is down"));
+            continue;
+        }
+        let target = format!("/v1/usage/node{query}");
+        asking.push(async move { (name, ask_json::<NodeUsage>(api, fleet, id, target).await) });
+    }
+    let mut answers = stream::iter(asking).buffered(ASKED_MAX);
+    while let Some((name, answer)) = answers.next().await {
+        match answer {
+            Ok(usage) => drop(all.nodes.insert(name, usage)),
             Err(error) => all.errors.push(error.message),
         }
     }

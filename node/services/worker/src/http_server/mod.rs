@@ -6,6 +6,7 @@
 //! (`Seaworthy-Log-Next`).
 
 mod exec_routes;
+pub(crate) mod history;
 mod image_route;
 mod metrics;
 pub(crate) mod restart_request;
@@ -88,6 +89,7 @@ pub(crate) struct Server {
     /// See [`rt::process::ResourceUsage::crashes_ms`].
     pub(crate) crashes_ms: Vec<u64>,
     pub(crate) restart: Arc<RestartRequest>,
+    pub(crate) history: history::History,
 }
 
 /// Accepts connections on `listener` for as long as the worker runs.
@@ -99,6 +101,7 @@ pub(crate) fn serve(
     let budget = Budget::new(&server.clock, 0);
     let port = Port::new("worker", REQUESTS_MAX + WAITING_MAX, &budget);
     let (server, turns) = (Arc::new(server), Arc::new(Semaphore::new(REQUESTS_MAX)));
+    history::start(&server, tasks);
     port.serve(tasks.clone(), listener, move |stream, counted| {
         let turn = Turn {
             turns: Arc::clone(&turns),
@@ -229,6 +232,7 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
         ["v1", "usage"] => usage::measure(server)
             .await
             .map(|usage| json_answer(&json!(usage))),
+        ["v1", "usage", "node"] => Ok(json_answer(&json!(server.history.read(query)))),
         ["v1", "traffic"] => traffic(server, query).await,
         ["v1", "tasks", id, "logs"] => logs(server, id, query).await,
         _ => {
