@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from harness import registry, until
+from test_images import save
 
 
 def deploy(cluster, command):
@@ -75,3 +76,23 @@ def test_two_backups_take_turns_with_the_dump_command(new_cluster):
     with ThreadPoolExecutor() as pool:
         list(pool.map(cluster.cli, ["backup schedule run", f"backup create --storage {storage}"]))
     assert "backup failed" not in cluster.cli("events")
+
+
+def test_uploaded_images_share_layers_and_return_on_new_machines(new_cluster):
+    cluster, storage = new_cluster(size=1), new_storage()
+    base = registry.Layer().copy("/usr/bin/sleep")
+    for version in "123":
+        save(base, registry.Layer().add("version", version))
+        image = cluster.json("image push app.tar s/app")["image"]
+        compose = json.dumps({"name": "s", "services": {"app": {"image": image}}})
+        cluster.apply(compose)
+        cluster.cli(f"backup create --storage {storage} --keep 1", f"in the backup: image {image}")
+    # The base layer of the first backup, and those of the current and the previous version.
+    layers = list(storage.glob("*.volume"))
+    assert len(layers) == 3 and len({path.name.split(".")[0] for path in layers}) == 3
+
+    other = new_cluster(size=1, first=5)
+    other.cli(f"backup restore-images --storage {storage}")
+    other.apply(compose)
+    layers[0].write_bytes(b"corrupt")
+    fails(cluster["m1"], f"backup verify --storage {storage}", "sha256-")

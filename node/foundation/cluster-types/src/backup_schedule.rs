@@ -49,6 +49,8 @@ pub struct BackupSchedule {
     pub all_volumes: bool,
     #[serde(default)]
     pub without_volumes: bool,
+    #[serde(default)]
+    pub without_images: bool,
     /// How long the writers of a volume may be frozen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause_ms_max: Option<u64>,

@@ -40,6 +40,10 @@ pub struct BackupSnapshot {
     /// contain their records.
     pub partitions: Vec<BackupPartition>,
     pub topics: Vec<BackupTopic>,
+    /// The uploaded images of services. False if a backup is complete without it: only a rollback
+    /// needs it, or this site runs no services.
+    #[serde(default)]
+    pub images: BTreeMap<String, bool>,
 }
 
 /// The topics after all changes that were acknowledged before the request.

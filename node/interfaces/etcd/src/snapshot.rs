@@ -89,6 +89,7 @@ async fn take(call: &Call) -> Result<Manifest, Status> {
         tag: None,
         snapshot_bytes: done.bytes,
         snapshot_checksum: done.checksum,
+        images: Default::default(),
         recovery_key: state.backup.recovery_key.map(|key| key.public_key),
         sealed,
         topics: None,

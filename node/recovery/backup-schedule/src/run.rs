@@ -107,6 +107,7 @@ fn options(schedule: BackupSchedule, leader: String) -> Options {
         tag: Some("scheduled".to_owned()),
         keep: Some(schedule.keep),
         without_secrets: schedule.without_secrets,
+        without_images: schedule.without_images,
         topics: TopicChoice {
             topics: schedule.topics,
             excluded: schedule.excluded_topics,

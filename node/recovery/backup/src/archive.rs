@@ -239,15 +239,15 @@ pub async fn order_last(storage: &Storage, new: &mut Manifest) -> Result<(), Err
 
 /// An object that a new backup needs, and that another command's [`remove_old`] has taken.
 ///
-/// Call it again after the backup is stored. If the backup `base`, on which it builds, still exists
-/// then, whoever removes `base` will see the new backup, and leave their common objects.
+/// Call it again after the backup is stored. If the `bases` on which it builds still exist then,
+/// whoever removes one will see the new backup, and leave their common objects.
 pub async fn find_missing(
     storage: &Storage,
     new: &Manifest,
-    base: Option<&str>,
+    bases: &[String],
 ) -> Result<Option<String>, Error> {
     let name = new.object_name();
-    let mut needed = Vec::from_iter(base.map(str::to_owned));
+    let mut needed = [bases.to_vec(), new.images.object_names()].concat();
     for stored in new.topics.iter().flat_map(|topics| &topics.partitions) {
         needed.extend(stored.object_names(&name));
     }
@@ -277,7 +277,7 @@ pub async fn remove_old(
         seen.insert(backup.object.name.clone());
         match backup.manifest {
             Ok(manifest) if manifest.cluster == cluster && manifest.position() <= newest => {
-                let is_complete = manifest.volumes.iter().all(|volume| volume.error.is_none());
+                let is_complete = manifest.is_complete();
                 own.push((manifest.position(), backup.object.name, is_complete));
             }
             Ok(_) | Err(Error::Damaged { .. }) => {}

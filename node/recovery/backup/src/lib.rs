@@ -8,7 +8,7 @@
 //! Reading order: [`manifest`], the format; [`file`](mod@file), a backup on the local disk;
 //! [`archive`], storing, listing, fetching and removing them in an [`rt::storage`];
 //! [`log`](mod@log), the entries after a backup; [`topics`], the records of partitions;
-//! [`records`], those after a backup; [`volumes`], the archives of volumes;
+//! [`records`], those after a backup; [`volumes`], the archives of volumes; [`images`];
 //! [`seed`], its keys for a standby site; [`fetched`], what a restore starts from;
 //! [`restored`], what it has made.
 //!
@@ -18,6 +18,7 @@
 pub mod archive;
 pub mod fetched;
 pub mod file;
+pub mod images;
 pub mod log;
 pub mod manifest;
 pub mod private_dir;

@@ -7,6 +7,7 @@
 //!
 //! Numbers are little-endian.
 
+use super::images::Images;
 use super::topics::Topics;
 use super::volumes::StoredVolume;
 use base::format_version::refusal;
@@ -64,6 +65,8 @@ pub struct Manifest {
     /// The volumes that were chosen.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<StoredVolume>,
+    #[serde(default, skip_serializing_if = "Images::is_empty")]
+    pub images: Images,
 }
 
 /// What the name of a backup says. Newer backups of a cluster are greater.
@@ -72,7 +75,7 @@ pub struct Position {
     pub cluster: ClusterId,
     pub index: Index,
     pub term: Term,
-    /// Only in backups with topics or volumes: they change without a new entry.
+    /// Only in backups with further objects: those change without a new entry.
     pub time_ms: Option<u64>,
 }
 
@@ -85,12 +88,18 @@ impl Manifest {
         format!("{cluster}-{index:020}-{term}{time}{SUFFIX}")
     }
 
+    /// Whether no volume and no image has failed.
+    pub fn is_complete(&self) -> bool {
+        self.volumes.iter().all(|volume| volume.error.is_none()) && self.images.errors.is_empty()
+    }
+
     pub fn position(&self) -> Position {
         Position {
             cluster: self.cluster,
             index: self.index,
             term: self.term,
-            time_ms: (self.topics.is_some() || !self.volumes.is_empty()).then_some(self.time_ms),
+            time_ms: (self.topics.is_some() || !self.volumes.is_empty() || !self.images.is_empty())
+                .then_some(self.time_ms),
         }
     }
 

@@ -160,6 +160,7 @@ fn snapshot_file(
         volumes: Vec::new(),
         snapshot_bytes: written.bytes,
         snapshot_checksum: written.checksum,
+        images: Default::default(),
         recovery_key: sealed.map(|(key, _)| key.pair().public()),
         sealed: sealed
             .map(seal)

@@ -482,6 +482,7 @@ pub async fn remove_unused(
                 let partitions = manifest.topics.iter().flat_map(|topics| &topics.partitions);
                 let name = manifest.object_name();
                 needed.extend(partitions.flat_map(|stored| stored.object_names(&name)));
+                needed.extend(manifest.images.object_names());
             }
             Err(Error::Damaged { .. }) => {}
             Err(_) if listed.object.bytes == 0 => {}

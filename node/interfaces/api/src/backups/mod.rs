@@ -16,6 +16,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use secrets::PublicKey;
+use state::ClusterState;
+use std::collections::BTreeMap;
 
 pub(crate) async fn settings(call: ApiRequest) -> Result<BackupSettingsAnswer, Error> {
     let (cluster, _) = call.cluster().await?;
@@ -54,7 +56,7 @@ pub(crate) async fn snapshot(call: ApiRequest) -> Result<BackupSnapshot, Error> 
     let handle = &call.api.handle;
     let started_ms = handle.clock().wall_ms();
     // A backup contains everything that was acknowledged before it was requested.
-    call.newest_cluster().await?;
+    let before = call.newest_cluster().await?;
     // First, because a manager that cannot open the data key must not take a snapshot in vain.
     let sealed = handle.sealed_keys().await?;
     let done = handle.snapshot().await?;
@@ -88,7 +90,26 @@ pub(crate) async fn snapshot(call: ApiRequest) -> Result<BackupSnapshot, Error> 
             .collect(),
         partitions: topics::partitions(&call, &cluster.streams),
         topics: topics::definitions(&cluster.streams),
+        // The snapshot lies between these states.
+        images: uploaded_images([&*before, &*cluster]),
     })
+}
+
+fn uploaded_images(states: [&ClusterState; 2]) -> BTreeMap<String, bool> {
+    let mut images: BTreeMap<String, bool> = BTreeMap::new();
+    for view in states.map(|cluster| &cluster.fleet.view) {
+        for known in view.services.values().filter(|known| !known.removing) {
+            let previous = known.previous.iter().map(|version| (version, false));
+            for (version, is_required) in previous.chain([(&known.current, !view.is_suspended)]) {
+                if let Some(image) = &version.spec.image
+                    && service::uploaded::stack_of(image).is_some()
+                {
+                    *images.entry(image.clone()).or_default() |= is_required;
+                }
+            }
+        }
+    }
+    images
 }
 
 pub(crate) async fn log(call: ApiRequest) -> Result<BackupLogPart, Error> {

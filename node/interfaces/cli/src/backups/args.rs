@@ -90,7 +90,7 @@ pub enum Backup {
         /// A word to recognize the backup by
         #[arg(long, value_name = "TAG")]
         tag: Option<String>,
-        /// Copy all records again, also those that the last backup has
+        /// Copy all records and images again, also those that the last backup has
         #[arg(long)]
         full: bool,
         /// Create the backup although it cannot contain the values of secrets
@@ -184,6 +184,13 @@ pub enum Backup {
         /// End before this time, such as 2026-12-24T18:30:00Z [default: where the archive ends]
         #[arg(long, value_name = "TIME", value_parser = utc)]
         to_time: Option<u64>,
+    },
+    /// Upload the images in a backup to the workers again; exit code 7 if one fails
+    RestoreImages {
+        /// Name of the backup [default: the newest one]
+        name: Option<String>,
+        #[command(flatten)]
+        place: StorageArgs,
     },
     /// Give lost volumes their files from a backup; exit code 7 if one stays without
     RestoreVolumes {
@@ -299,6 +306,9 @@ pub struct VolumeFlags {
     /// Leave out the files of all volumes
     #[arg(long, conflicts_with_all = ["volumes", "all_volumes"])]
     pub without_volumes: bool,
+    /// Leave out the images that were uploaded to the cluster
+    #[arg(long)]
+    pub without_images: bool,
     /// Longest time for which a volume's writers may be frozen [default: 20s]
     #[arg(long, value_name = "TIME", value_parser = nonzero_duration)]
     pub max_pause: Option<Duration>,

@@ -63,6 +63,7 @@ pub async fn run(
                 tag,
                 keep,
                 is_full: full,
+                without_images: volumes.without_images,
                 without_secrets,
                 topics: topics.into(),
                 volumes: VolumeChoice {
@@ -82,6 +83,12 @@ pub async fn run(
             output::created(&created?)
         }
         Backup::Schedule(verb) => Box::pin(schedule::run(verb, remote()?, context)).await?,
+        Backup::RestoreImages { name, place } => {
+            let (remote, storage) = (remote()?, open(&place, false, context)?.storage);
+            let progress = |line: &str| context.note(line);
+            let restoring = backups::images::restore(&remote, &storage, name, &progress);
+            volumes::restored("image", Box::pin(restoring).await?)
+        }
         Backup::RestoreVolumes {
             name,
             place,
@@ -97,7 +104,7 @@ pub async fn run(
                 into,
                 progress: &|line| context.note(line),
             };
-            volumes::restored(restore.run(name).await?)
+            volumes::restored("volume", restore.run(name).await?)
         }
         Backup::RestoreTopic {
             topic,
@@ -257,6 +264,7 @@ pub(crate) async fn temporary_copy(
     place.storage = Some(storage.path().display().to_string());
     let options = Options {
         without_secrets: key.without_secrets,
+        without_images: true,
         topics: topics.clone(),
         volumes: VolumeChoice {
             without_volumes: true,

@@ -44,6 +44,7 @@ pub(super) async fn run(
                 volumes: volumes.volumes,
                 all_volumes: volumes.all_volumes,
                 without_volumes: volumes.without_volumes,
+                without_images: volumes.without_images,
                 pause_ms_max: volumes.max_pause.map(to_millis),
             };
             let text = table::pairs(&settings(&schedule))

@@ -1,4 +1,4 @@
-//! What the commands of `backup` say about volumes.
+//! What the commands of `backup` say about volumes and images.
 
 use crate::{CommandOutput, Exit, printable, table};
 use backup::Manifest;
@@ -37,23 +37,35 @@ pub fn describe(answer: &mut CommandOutput, manifest: &Manifest, all: &[String])
             left_out.join(", ")
         );
     }
+    for image in manifest.images.configs.keys() {
+        answer.text += &format!("in the backup: image {image}\n");
+    }
+    for (image, why) in &manifest.images.errors {
+        answer.text += &format!("FAILED: image {image}: {}\n", printable(why));
+        answer.exit = Exit::CheckFailed;
+    }
+    answer.json["images"] = json!(Vec::from_iter(manifest.images.configs.keys()));
+    answer.json["images_failed"] = json!(manifest.images.errors);
     answer.json["volumes"] = json!(manifest.volumes);
     answer.json["volumes_left_out"] = json!(left_out);
 }
 
-pub(super) fn restored(results: BTreeMap<String, Result<String, String>>) -> CommandOutput {
+pub(super) fn restored(
+    noun: &str,
+    results: BTreeMap<String, Result<String, String>>,
+) -> CommandOutput {
     let (mut text, mut rows) = (String::new(), Vec::new());
     for (name, result) in &results {
         let (Ok(message) | Err(message)) = result;
         let prefix = if result.is_ok() { "" } else { "FAILED: " };
-        text += &format!("{prefix}volume {name}: {}\n", printable(message));
+        text += &format!("{prefix}{noun} {name}: {}\n", printable(message));
         rows.push(json!({ "name": name, "has_files": result.is_ok(), "message": message }));
     }
     if results.is_empty() {
-        text += "the backup has no volumes\n";
+        text += &format!("the backup has no {noun}s\n");
     }
     CommandOutput::of_check(
-        json!({ "volumes": rows }),
+        json!({ (format!("{noun}s")): rows }),
         text,
         results.values().all(Result::is_ok),
     )

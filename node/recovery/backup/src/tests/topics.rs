@@ -244,13 +244,17 @@ async fn a_backup_notices_what_the_retention_of_another_command_has_removed() {
     let later = world.back_up_topic(10, &reads).await;
     let (storage, name) = (&world.storage, base.object_name());
     assert_eq!(
-        find_missing(storage, &later, Some(&name)).await.unwrap(),
+        find_missing(storage, &later, &[base.object_name()])
+            .await
+            .unwrap(),
         None
     );
     let removed = remove_old(storage, pruning.position(), 1).await.unwrap();
     assert_eq!(removed, [name.as_str()], "the later one does not count");
-    assert!(find_missing(storage, &base, None).await.unwrap().is_some());
-    let missing = find_missing(storage, &later, Some(&name)).await.unwrap();
+    assert!(find_missing(storage, &base, &[]).await.unwrap().is_some());
+    let missing = find_missing(storage, &later, &[base.object_name()])
+        .await
+        .unwrap();
     assert_eq!(missing, Some(name));
 }
 

@@ -8,6 +8,7 @@ pub mod archive;
 mod command_lock;
 mod cut;
 pub mod fetch;
+pub mod images;
 pub mod restore_topic;
 mod topic_archive;
 pub mod topics;
@@ -64,6 +65,7 @@ pub struct Options {
     /// Copies all records again, also those that the last backup has.
     pub is_full: bool,
     pub volumes: volumes::VolumeChoice,
+    pub without_images: bool,
 }
 
 /// A backup that was stored and read back.
@@ -116,22 +118,34 @@ pub async fn create(
     let mut manifest = manifest(&taken, wanted.tag.clone())?;
     order_last(storage, &mut manifest).await.map_err(local)?;
     let base = topics::store(remote, storage, &mut manifest, &taken, wanted).await?;
+    let mut bases = Vec::from_iter(base);
+    // Before the volumes, which can take so long that workers collect a replaced image.
+    if !wanted.without_images && !taken.images.is_empty() {
+        let storing = images::store(
+            remote,
+            storage,
+            &mut manifest,
+            &taken.images,
+            wanted.is_full,
+        );
+        bases.extend(Box::pin(storing).await?);
+    }
     let source = remote.starting_with(Some(&address));
     let holder = repository.env.rngs.stream("backup").next_u64() ^ manifest.time_ms;
     let volumes = volumes::store(&source, storage, &mut manifest, &wanted.volumes, holder).await?;
-    let missing = find_missing(storage, &manifest, base.as_deref()).await;
+    let missing = find_missing(storage, &manifest, &bases).await;
     if let Some(name) = missing.map_err(local)? {
         return Err(overtaken(&name));
     }
     let object = store(storage, &io_thread, path, &manifest).await;
     let object = object.map_err(local)?;
-    let missing = find_missing(storage, &manifest, base.as_deref()).await;
+    let missing = find_missing(storage, &manifest, &bases).await;
     if let Some(name) = missing.map_err(local)? {
         storage.delete(&object.name).await.map_err(local)?;
         return Err(overtaken(&name));
     }
     // An older backup may have the last copy of a volume that this one lacks.
-    let is_whole = manifest.volumes.iter().all(|volume| volume.error.is_none());
+    let is_whole = manifest.is_complete();
     let removed = match wanted.keep.filter(|_| is_whole) {
         Some(keep) => remove_old(storage, manifest.position(), keep as usize).await,
         None => Ok(Vec::new()),
@@ -157,6 +171,9 @@ pub fn report(result: &Result<Created, Error>) -> BackupReport {
             Some(why) => errors.push(format!("volume {}: {why}", volume.name)),
             None => volumes.push(volume.name.clone()),
         }
+    }
+    for (image, why) in &created.manifest.images.errors {
+        errors.push(format!("image {image}: {why}"));
     }
     BackupReport {
         name: created.object.name.clone(),
@@ -276,6 +293,7 @@ fn manifest(taken: &BackupSnapshot, tag: Option<String>) -> Result<Manifest, Err
         tag,
         snapshot_bytes: taken.bytes,
         snapshot_checksum: taken.checksum.clone(),
+        images: Default::default(),
         recovery_key: key
             .map(serde_json::from_value)
             .transpose()

@@ -194,11 +194,19 @@ fn groups(volumes: &[VolumeInfo]) -> Vec<Vec<usize>> {
     groups
 }
 
-/// An error for each damaged volume.
+/// An error for each corrupt volume or image layer.
 pub async fn verify(storage: &Storage, manifest: &Manifest) -> Vec<String> {
     let (backup, mut damaged) = (manifest.object_name(), Vec::new());
-    for stored in &manifest.volumes {
-        let mut objects = VolumeObjects::new(storage, &backup, &stored.name);
+    let mut archives = Vec::from_iter(manifest.volumes.iter().map(|stored| (&backup, stored)));
+    archives.extend(
+        manifest
+            .images
+            .layers
+            .values()
+            .map(|layer| (&layer.backup, &layer.archive)),
+    );
+    for (backup, stored) in archives {
+        let mut objects = VolumeObjects::new(storage, backup, &stored.name);
         while let Some(read) = objects.read(stored).await.transpose() {
             if let Err(error) = read {
                 damaged.push(error.to_string());
