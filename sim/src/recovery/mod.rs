@@ -164,6 +164,19 @@ pub(crate) async fn run_until(
     line: &str,
     stop: impl Future<Output = ()>,
 ) -> Result<Printed, Failure> {
+    // Simulated images have no layers to copy.
+    let commands = ["backup create", "backup archive", "backup schedule set"];
+    let copies_images = source.plan.generated.services.is_some()
+        && commands.iter().any(|command| line.starts_with(command));
+    let line = &[
+        line,
+        if copies_images {
+            " --without-images"
+        } else {
+            ""
+        },
+    ]
+    .concat();
     let recorder = &source.recorder;
     recorder.log(&shell.host, Level::Story, format!("$ seaworthy {line}"));
     let printed = Box::pin(shell.run_until(line, stop)).await;

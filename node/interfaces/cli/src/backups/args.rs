@@ -118,6 +118,9 @@ pub enum Backup {
         /// Only tell the cluster that the archive was stopped for good, which ends its warning
         #[arg(long, conflicts_with = "once")]
         forget: bool,
+        /// Create backups without the images that were uploaded to the cluster
+        #[arg(long)]
+        without_images: bool,
         /// Create backups although they cannot contain the values of secrets
         #[arg(long)]
         without_secrets: bool,

@@ -140,6 +140,7 @@ pub async fn run(
         }
         Backup::Archive {
             forget: false,
+            without_images,
             place,
             interval,
             once,
@@ -152,6 +153,7 @@ pub async fn run(
                 interval,
                 once,
                 backups: Options {
+                    without_images,
                     without_secrets,
                     topics: topics.into(),
                     ..Options::default()
