@@ -74,6 +74,7 @@ impl SiteCommand {
             Ok(SiteChange::UpdatePeer { .. } | SiteChange::PutSecret { stack: Some(_), .. }) => {
                 base::feature_level::V0_2
             }
+            Ok(SiteChange::PutService(spec)) => spec.feature_level(),
             _ => 1,
         }
     }

@@ -134,6 +134,9 @@ pub(crate) struct Caller {
     pub(crate) networks: Networks,
     /// Whether it reaches nothing but its networks.
     pub(crate) is_internal: bool,
+    /// Empty: those of the machine.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) dns_servers: Vec<std::net::IpAddr>,
 }
 
 /// One end of a connection. It is unusable after an error, or if a send or receive was cancelled.

@@ -15,7 +15,8 @@ use crate::subnet::Subnet;
 use crate::tunnels;
 use base::sync::lock;
 use base::types::ServiceId;
-use proxy::{Named, Proxy, Table};
+use proxy::table::CHECKED_MARK;
+use proxy::{Named, Proxy, Service, Table};
 use rt::{Clock, TaskGroup};
 use service::networks::may_reach;
 use socket2::{SockRef, TcpKeepalive};
@@ -197,7 +198,12 @@ impl Gateway {
                     tracing::warn!(%client, %error, "cannot tell to which name a datagram was sent");
                 }
             });
-            self.service_at(found.ok()?, from.ip())
+            let to = found.ok()?;
+            // The relay runs no routing checks.
+            let is_checked = lock(&self.names)
+                .get(self.subnet.name_number(*to.ip())?)?
+                .starts_with(CHECKED_MARK);
+            self.service_at(to, from.ip()).filter(|_| !is_checked)
         };
         let relay = Arc::clone(&self.context.relay);
         relay.serve(socket, self.stop.clone(), destination).await;
@@ -323,7 +329,7 @@ impl Gateway {
             let is_own = slot.map_or(service.replicas == 1, |slot| slot == caller.slot);
             (caller.service == id && is_own).then_some(from)
         };
-        self.respond(&query, &service.name, slots, own).await
+        self.respond(&query, service, slots, own).await
     }
 
     /// Tasks without an image share the address of the machine. Their search domain tells their
@@ -334,7 +340,7 @@ impl Gateway {
         let Some((id, slots)) = find(table, name, |name| table.resolve(name, stack)) else {
             return query.deny();
         };
-        self.respond(query, &table.services[&id].name, slots, |_| None)
+        self.respond(query, &table.services[&id], slots, |_| None)
             .await
     }
 
@@ -342,7 +348,7 @@ impl Gateway {
     async fn respond(
         &self,
         query: &Query,
-        service: &str,
+        service: &Service,
         slots: Slots,
         own: impl Fn(Option<u64>) -> Option<Ipv4Addr>,
     ) -> Option<Vec<u8>> {
@@ -351,8 +357,12 @@ impl Gateway {
         }
         let mut addresses = Vec::new();
         for slot in slots {
-            let name = slot.map_or(service.to_owned(), |slot| format!("{slot}.{service}"));
-            addresses.extend(match own(slot) {
+            let name = match slot {
+                Some(slot) => format!("{slot}.{}", service.name),
+                None => service.full_name(&query.name()),
+            };
+            let own = own(slot).filter(|_| !name.starts_with(CHECKED_MARK));
+            addresses.extend(match own {
                 Some(own) => Some(own),
                 None => self
                     .number(name)
@@ -397,17 +407,18 @@ impl Gateway {
         Some(number)
     }
 
-    /// Asks the name servers of the machine, one after the other.
+    /// Asks the name servers of the container or the machine, one after the other.
     async fn forward(&self, query: &[u8], from: IpAddr, transport: Transport) -> Option<Vec<u8>> {
-        // Queries would be a way out of an internal network.
-        if let IpAddr::V4(from) = from
-            && lock(&self.context.callers)
-                .get(&from)
-                .is_some_and(|caller| caller.is_internal)
-        {
-            return Query::parse(query)?.deny();
-        }
-        let servers = lock(&self.servers).clone();
+        let caller = match from {
+            IpAddr::V4(from) => lock(&self.context.callers).get(&from).cloned(),
+            IpAddr::V6(_) => None,
+        };
+        let servers = match caller {
+            // Queries would be a way out of an internal network.
+            Some(caller) if caller.is_internal => return Query::parse(query)?.deny(),
+            Some(caller) if !caller.dns_servers.is_empty() => caller.dns_servers,
+            _ => lock(&self.servers).clone(),
+        };
         for server in servers {
             let asking = exchange((server, 53).into(), query, transport);
             if let Ok(Ok(response)) = self.context.clock.timeout(FORWARD_MAX, asking).await

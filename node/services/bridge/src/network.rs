@@ -102,6 +102,7 @@ impl Bridge {
                 stack: own.spec.stack.clone(),
                 networks: own.spec.networks(),
                 is_internal: own.spec.container.internal,
+                dns_servers: own.spec.container.dns.servers.clone(),
             };
             Some((container.address, caller))
         };

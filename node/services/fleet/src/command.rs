@@ -245,11 +245,14 @@ struct NewFields {
     stack: Option<String>,
     #[serde(default)]
     needs_new_id: bool,
+    spec: Option<crate::spec_level::NewSpecFields>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum HasNewFields {
+    ServiceCreate,
+    ServicePut,
     WorkerRegister,
     VolumeCreate,
     SecretPut,
@@ -290,6 +293,9 @@ impl Command {
                     needs_new_id: true, ..
                 },
             ) => base::feature_level::V0_2,
+            Ok(NewFields {
+                spec: Some(spec), ..
+            }) if spec.are_used() => base::feature_level::V0_2,
             _ => 1,
         }
     }

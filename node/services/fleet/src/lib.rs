@@ -24,6 +24,7 @@ pub mod recent;
 mod records;
 pub mod secret;
 mod sizes;
+mod spec_level;
 pub mod switches;
 #[cfg(test)]
 mod tolerant_tests;

@@ -78,6 +78,7 @@ impl Switches {
                 .cloned()
                 .collect(),
             slo: spec.slo,
+            alias_checks: spec.container.alias_checks.clone(),
         }
     }
 }

@@ -7,6 +7,7 @@ use crate::measured::Measured;
 use crate::outlier::Sample;
 use crate::pool::{Choice, Nobody, Target};
 use crate::response_time::ResponseTime;
+use crate::routing::{self, Routing};
 use crate::tunnel::{Access, Request};
 use base::config::is_forbidden_ip;
 use base::sync::lock;
@@ -136,6 +137,7 @@ pub(crate) async fn forward(
     caller: Caller,
     address: Option<IpAddr>,
     target: Target,
+    mut routing: Option<Routing>,
     client: Stream,
 ) {
     let Ok(call) = Measured::begin(&shared, &proxy.clock, caller, None) else {
@@ -153,7 +155,11 @@ pub(crate) async fn forward(
     let Ok(_admitted) = entering.await else {
         return failed();
     };
-    let Some((place, server)) = connect(&proxy, &shared, target, BTreeSet::new()).await else {
+    let connected = match &mut routing {
+        None => connect(&proxy, &shared, target, BTreeSet::new()).await,
+        Some(routing) => Box::pin(connect_passing(&proxy, &shared, target.port, routing)).await,
+    };
+    let Some((place, server)) = connected else {
         shared.unserved.fetch_add(1, Ordering::Relaxed);
         return failed();
     };
@@ -167,6 +173,7 @@ pub(crate) async fn forward(
             place.record_timeout(caller);
             Err(io::ErrorKind::TimedOut.into())
         }
+        () = routing::failed(routing, place.choice.task) => Err(io::ErrorKind::ConnectionAborted.into()),
         () = lost(&place, limits.lost_max) => Err(io::ErrorKind::TimedOut.into()),
     };
     if let Err(error) = ended {
@@ -215,6 +222,43 @@ pub(crate) async fn connect(
             }
         }
     }
+}
+
+/// As [`connect`], but only to a task that passes a routing check.
+async fn connect_passing(
+    proxy: &Proxy,
+    shared: &Arc<Shared>,
+    port: u16,
+    routing: &mut Routing,
+) -> Option<(ConnectionGuard, Stream)> {
+    let until = proxy.clock.now().plus(proxy.limits.wait_max);
+    while proxy.clock.now() < until {
+        let chosen = {
+            let passing = routing.borrow_and_update();
+            let mut excluded = BTreeSet::from_iter(
+                shared
+                    .pool()
+                    .tasks(proxy.clock.now())
+                    .map(|counts| counts.task),
+            );
+            excluded.retain(|task| !passing.accepts_connections(*task));
+            let chosen = choose(proxy, shared, Target::any(port), &excluded, false).ok();
+            // The pool may have got a new task meanwhile.
+            chosen.filter(|place| passing.accepts_connections(place.choice.task))
+        };
+        if let Some(place) = chosen
+            && let Some(connected) = attempt(proxy, place).await
+        {
+            return Some(connected);
+        }
+        proxy
+            .clock
+            .timeout(RETRY_PAUSE.1, routing.changed())
+            .await
+            .unwrap_or(Ok(()))
+            .ok()?;
+    }
+    None
 }
 
 /// Tries each task once. After a failure the next attempt needs the budget. Beside an attempt
@@ -325,7 +369,7 @@ pub(crate) fn is_own_fault(error: &io::Error) -> bool {
 }
 
 /// Opens a connection to a task. This may take any time.
-fn open(proxy: &Proxy, choice: &Choice) -> BoxFuture<'static, io::Result<Stream>> {
+pub(crate) fn open(proxy: &Proxy, choice: &Choice) -> BoxFuture<'static, io::Result<Stream>> {
     let Access::Tunnel { worker, .. } = choice.access else {
         return Box::pin(dial(proxy, choice));
     };

@@ -22,7 +22,8 @@
 //! the limits of a service. [`callers`] counts who calls a service. Then `listener`, the ports;
 //! [`admission`], the wait for a place; `connection`, the life of one connection, with
 //! `response_time`. For HTTP: `http_routes` and `http2_routes`, with `http_headers`, `metered` and
-//! `tls` with `acme`. [`tunnel`] leads to the containers of other workers.
+//! `tls` with `acme`. [`tunnel`] leads to the containers of other workers. `routing` checks which
+//! tasks an alias leads to.
 //!
 //! `measured` follows each call for [`outcomes`]: whether the policy of its service lets it in, its
 //! latency, and the error budget, with `sliding`.
@@ -53,6 +54,7 @@ mod probe;
 pub mod rate;
 mod response_time;
 pub mod retry;
+mod routing;
 pub mod share;
 pub mod shed;
 mod sliding;

@@ -7,6 +7,7 @@ use crate::measured::Measured;
 use crate::outcomes::Outcomes;
 use crate::pool::{Pool, Target};
 use crate::probe::Verdict;
+use crate::routing::{self, Passing};
 use crate::table::{Frontend, Named, Service, Table};
 use crate::tunnel::Tunnels;
 use crate::{connection, http_routes};
@@ -16,6 +17,7 @@ use base::types::{ServiceId, TaskId};
 use rand_chacha::ChaCha8Rng;
 use rt::net::{Accepted, LimitedListener, Listener};
 use rt::{Clock, Env, Instant, Net, Stream, TaskGroup};
+use service::names::RoutingCheck;
 use service::spec::Timeouts;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -93,6 +95,8 @@ pub(crate) struct Shared {
     pub(crate) admission: Arc<Admission>,
     /// The probes that are under way, and some that have ended.
     pub(crate) probes: Mutex<BTreeMap<TaskId, Verdict>>,
+    /// The routing checks that are running.
+    pub(crate) routing: Mutex<BTreeMap<RoutingCheck, watch::Sender<Passing>>>,
     /// Notified when the tasks have changed, or one of them works again.
     pub(crate) changed: watch::Sender<()>,
     /// Connections that were closed because no task could be reached.
@@ -395,7 +399,8 @@ impl Proxy {
                 if let Some(shared) = self.service(id) {
                     let caller = self.table().caller_at(&accepted.peer);
                     let (from, target) = (client_of(&accepted.peer), Target::any(port));
-                    connection::forward(self, shared, caller, from, target, accepted.stream).await;
+                    connection::forward(self, shared, caller, from, target, None, accepted.stream)
+                        .await;
                 }
             }
             Frontend::Named(caller, named) => {
@@ -434,6 +439,10 @@ impl Proxy {
             }
             return;
         }
+        let check = table.services[&id]
+            .routing_check(&name)
+            .filter(|_| slot.is_none());
+        let routing = check.map(|(_, check)| routing::follow(&self, &shared, id, check));
         drop(table);
         self.limits.idle_max = NAMED_IDLE_MAX;
         let target = Target {
@@ -441,7 +450,7 @@ impl Proxy {
             slot,
             allows_starting: true,
         };
-        connection::forward(self, shared, caller, None, target, client).await;
+        connection::forward(self, shared, caller, None, target, routing, client).await;
     }
 
     /// Listens on a port, and retries until it is free.

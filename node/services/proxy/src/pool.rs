@@ -137,7 +137,7 @@ pub struct Choice {
 }
 
 impl Choice {
-    fn new(task: TaskId, backend: &Backend, target: Target, real_port: u16) -> Self {
+    pub(crate) fn new(task: TaskId, backend: &Backend, target: Target, real_port: u16) -> Self {
         Choice {
             task,
             address: format!("{}:{real_port}", backend.host),

@@ -6,6 +6,7 @@ use crate::tunnel::Access;
 use base::types::{ServiceId, TaskId, WorkerId};
 use serde::{Deserialize, Serialize};
 use service::class::Class;
+use service::names::RoutingCheck;
 use service::networks::{Networks, may_reach};
 use service::routes::CHALLENGE_PORT;
 use service::spec::{Route, Traffic};
@@ -15,6 +16,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// Follows the full name of a service, with the same meaning for all callers.
 pub const DOMAIN: &str = ".seaworthy.internal";
+
+/// Begins the full name of an alias with a routing check: `@primary.shop-db`.
+pub const CHECKED_MARK: char = '@';
 
 /// All services. If two of them publish the same port, it belongs to the older one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,6 +126,29 @@ impl Service {
         }
     }
 
+    /// The alias with a check that `name` stands for, which has resolved to this service.
+    pub(crate) fn routing_check(&self, name: &str) -> Option<(&String, &RoutingCheck)> {
+        let checks = &self.policy.alias_checks;
+        if checks.is_empty() {
+            return None;
+        }
+        let name = name.to_ascii_lowercase().replace('_', "-");
+        if self.aliases.contains(&name) {
+            return checks.get_key_value(&name);
+        }
+        // The rest is the service or a network.
+        let (alias, _) = name.trim_start_matches(CHECKED_MARK).split_once('.')?;
+        checks.get_key_value(alias)
+    }
+
+    /// What `name`, which has resolved to this service without a slot, is called by all callers.
+    pub fn full_name(&self, name: &str) -> String {
+        match self.routing_check(name) {
+            Some((alias, _)) => format!("{CHECKED_MARK}{alias}.{}", self.name),
+            None => self.name.clone(),
+        }
+    }
+
     /// Whether it has this name, with or without its stack.
     fn is_named(&self, name: &str) -> bool {
         let short = |stack| self.name.strip_prefix(stack)?.strip_prefix('-');
@@ -163,6 +190,11 @@ impl Table {
     /// leaves the stack: while its own `db` is missing, a task must not get a foreign one.
     pub fn resolve(&self, name: &str, stack: Option<&str>) -> Option<(ServiceId, Option<u64>)> {
         let name = name.to_ascii_lowercase().replace('_', "-");
+        if let Some(full) = name.strip_prefix(CHECKED_MARK) {
+            let (alias, service) = full.split_once('.')?;
+            let found = self.resolve_service(service, stack);
+            return found.filter(|(id, _)| self.services[id].aliases.contains(alias));
+        }
         let alias = || {
             let is_called = |service: &Service| {
                 service.stack.as_deref() == stack && service.aliases.contains(&name)

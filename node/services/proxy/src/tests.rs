@@ -427,3 +427,63 @@ async fn another_worker_cannot_lead_clients_to_the_loopback_of_this_one() {
         assert_eq!(ask(world.connect().await, "").await, "", "{host}");
     }
 }
+
+#[tokio::test]
+async fn an_alias_follows_its_routing_check_and_ends_old_connections() {
+    let world = World::new().await;
+    let servers = [world.task().await, world.task().await];
+    world.publish(&servers);
+    let primary = watch::Sender::new(servers[1]);
+    for server in servers {
+        let mut listener = world.env.net.listen("127.0.0.1:0").await.unwrap();
+        let (check_port, primary) = (port(&*listener), primary.subscribe());
+        world.tasks.spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut request = Vec::new();
+                while !request.ends_with(b"\r\n\r\n") {
+                    request.push(stream.read_u8().await.unwrap());
+                }
+                let status = if *primary.borrow() == server {
+                    200
+                } else {
+                    503
+                };
+                let response = format!("HTTP/1.0 {status} x\r\n\r\n");
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        });
+        world
+            .change_service(|service| {
+                let backend = service.tasks.get_mut(&TaskId(server.into())).unwrap();
+                backend.ports.insert(8008, check_port);
+                let check = service::names::RoutingCheck {
+                    port: 8008,
+                    path: "/".to_owned(),
+                };
+                service.aliases.insert("primary".to_owned());
+                service
+                    .policy
+                    .alias_checks
+                    .insert("primary".to_owned(), check);
+                service.limits.timeouts.no_task_ms = Some(60_000);
+            })
+            .await;
+    }
+    let name = world.proxy.table().services[&ServiceId(1)].full_name("Primary");
+    let connect = || -> Stream {
+        let (client, server) = tokio::io::duplex(64);
+        let named = Named {
+            name: name.clone(),
+            ..web(80)
+        };
+        world
+            .proxy
+            .adopt(named, [10_u8, 0, 0, 1].into(), Box::new(server));
+        Box::new(client)
+    };
+    let mut pooled = connect();
+    assert_eq!(ask(connect(), "x").await, format!("{} x", servers[1]));
+    primary.send_replace(servers[0]);
+    assert!(pooled.read_u8().await.is_err());
+    assert_eq!(ask(connect(), "x").await, format!("{} x", servers[0]));
+}

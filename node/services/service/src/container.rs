@@ -51,6 +51,11 @@ pub struct Container {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
     pub aliases: BTreeSet<String>,
+    /// These aliases lead only to the healthy tasks that pass their check, and only with TCP.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub alias_checks: BTreeMap<String, crate::names::RoutingCheck>,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub dns: crate::names::Dns,
     /// It reaches only services that share one of these networks. Default: `STACK_default`, or
     /// `default` without a stack.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -470,6 +475,8 @@ impl Spec {
 
     fn check_network(&self, faults: &mut Vec<String>) {
         let (aliases, sysctls) = (&self.container.aliases, &self.container.sysctls);
+        self.check_alias_checks(faults);
+        self.check_dns(faults);
         not_too_many("container.aliases", aliases.len(), faults);
         not_too_many("container.sysctls", sysctls.len(), faults);
         if self.container.host_network && self.container.internal {
@@ -642,6 +649,15 @@ mod tests {
             ),
             ("container.user = ':'", "USER:GROUP"),
             ("container.hostname = 'a b'", "without spaces"),
+            (
+                "container.dns.servers = ['127.0.0.1']",
+                "cannot be a DNS server",
+            ),
+            ("container.dns.options = ['a b']", "single words"),
+            (
+                "container.alias_checks.a = {port = 1, path = '/'}",
+                "is not in",
+            ),
             ("container.aliases = ['db']", "within a stack"),
             ("container.aliases = ['a..b']", "a host name"),
             ("container.sysctls = {'kernel.panic' = '1'}", "`net.`"),

@@ -7,7 +7,7 @@
 //! Reading order: [`spec`], what an operator writes, with `spec_serde`; [`check`], validation that
 //! reports all errors; [`constraint`], placement constraints; [`ports`], [`routes`] and
 //! [`upstreams`]; [`traffic`], limits for connections; [`container`], [`archive`] and [`template`];
-//! [`networks`], who reaches whom;
+//! [`networks`], who reaches whom, and by which [`names`];
 //! [`schedule`], times of jobs; [`units`], parsers for amounts; [`task`], the states of a task;
 //! [`status`], those of rollouts and workers.
 //!
@@ -24,6 +24,7 @@ pub mod constraint;
 pub mod container;
 pub mod latency;
 mod mount;
+pub mod names;
 pub mod networks;
 pub mod policy;
 pub mod ports;

@@ -6,7 +6,7 @@ use crate::slo::Slo;
 use crate::{Spec, check};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -50,6 +50,9 @@ pub struct CallPolicy {
     pub features_off: BTreeSet<Feature>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slo: Option<Slo>,
+    /// The aliases that lead only to tasks that pass a check.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub alias_checks: BTreeMap<String, crate::names::RoutingCheck>,
 }
 
 impl DegradationLevel {

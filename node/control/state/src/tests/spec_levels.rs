@@ -18,7 +18,29 @@ use std::collections::BTreeSet;
 type Later = (&'static str, fn(&mut Spec));
 
 /// The fields and values that came after level 1.
-const LATER: &[Later] = &[];
+const LATER: &[Later] = &[
+    ("Container.alias_checks", with_alias_check),
+    ("RoutingCheck.port", with_alias_check),
+    ("RoutingCheck.path", with_alias_check),
+    ("Container.dns", |spec| {
+        spec.container.dns.search.push("a".to_owned())
+    }),
+    ("Dns.search", |spec| {
+        spec.container.dns.search.push("a".to_owned())
+    }),
+    ("Dns.options", |spec| {
+        spec.container.dns.options.push("a".to_owned())
+    }),
+    ("Dns.servers", |spec| {
+        spec.container.dns.servers.push([10_u8, 0, 0, 1].into())
+    }),
+];
+
+fn with_alias_check(spec: &mut Spec) {
+    let (port, path) = (1, "/".to_owned());
+    spec.container.alias_checks =
+        [("a".to_owned(), service::names::RoutingCheck { port, path })].into();
+}
 
 /// Adds the fields and fixed values below `schema`, each with the type that has it.
 fn collect(owner: &str, schema: &Value, found: &mut BTreeSet<String>) {

@@ -6,6 +6,7 @@ use service::container::{
     Container, Device, ExtraHost, Tmpfs, Ulimit, capability, is_network_sysctl,
 };
 use service::units::bytes;
+use std::net::IpAddr;
 
 /// Converts `key`. Returns false if it is not a key of the container.
 pub(super) fn read(
@@ -31,6 +32,24 @@ pub(super) fn read(
         "pids_limit" => to.pids_max = pids_max(path, node, report),
         "logging" => logging(path, node, to, report),
         "extra_hosts" => to.extra_hosts = extra_hosts(path, node, report),
+        "dns" => {
+            let parse = |text: &str| text.parse::<IpAddr>().map_err(|error| error.to_string());
+            for item in report.items(path, node) {
+                to.dns.servers.extend(report.parsed(path, item, parse));
+            }
+        }
+        "dns_search" => {
+            for item in report.items(path, node) {
+                to.dns
+                    .search
+                    .push(report.text(path, item).to_ascii_lowercase());
+            }
+        }
+        "dns_opt" => {
+            for item in report.list(path, node) {
+                to.dns.options.push(report.text(path, item));
+            }
+        }
         "group_add" => {
             for item in report.list(path, node) {
                 to.group_add.push(report.text(path, item));

@@ -4,8 +4,10 @@ use super::Report;
 use crate::yaml::{Key, Node, Value};
 use service::Spec;
 use service::container::is_host_name;
+use service::names::RoutingCheck;
 use service::networks::{DEFAULT, check_name, full_name};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 const NO_ADDRESSES: &str = "a network only says who reaches whom, and workers choose the addresses: remove this key, and call services by their names";
 
@@ -14,6 +16,8 @@ pub(super) struct Network {
     /// Its name in the cluster.
     name: String,
     is_internal: bool,
+    /// From `ipam`: addresses with their prefix lengths.
+    subnets: Vec<(Ipv4Addr, u32)>,
 }
 
 /// The keys of a service that concern other services, too.
@@ -45,6 +49,24 @@ impl Member {
             .to_ascii_lowercase()
             .replace('_', "-");
         self.aliases.push((name, node.line, path.to_owned()));
+    }
+
+    /// Reads `x-aliases`: names, each with a check such as `GET :8008/primary`.
+    pub(super) fn add_checked_aliases(
+        &mut self,
+        path: &str,
+        node: &Node,
+        spec: &mut Spec,
+        report: &mut Report,
+    ) {
+        for (key, node, path) in report.fields(path, node) {
+            let Some(check) = report.parsed(&path, node, routing_check) else {
+                continue;
+            };
+            let name = key.name.to_ascii_lowercase().replace('_', "-");
+            spec.container.alias_checks.insert(name.clone(), check);
+            self.aliases.push((name, key.line, path));
+        }
     }
 
     pub(super) fn add_links(&mut self, path: &str, node: &Node) {
@@ -130,6 +152,19 @@ impl Member {
     }
 }
 
+fn routing_check(text: &str) -> Result<RoutingCheck, String> {
+    let parts = text
+        .strip_prefix("GET :")
+        .and_then(|rest| rest.split_once('/'));
+    let check = parts.and_then(|(port, path)| {
+        Some(RoutingCheck {
+            port: port.parse().ok()?,
+            path: format!("/{path}"),
+        })
+    });
+    check.ok_or_else(|| "write a check such as \"GET :8008/primary\"".to_owned())
+}
+
 /// Gives each specification its networks and its aliases. `members` has the order of `specs`.
 pub(super) fn connect(
     specs: &mut [Spec],
@@ -139,6 +174,19 @@ pub(super) fn connect(
 ) {
     for (spec, member) in specs.iter_mut().zip(members) {
         member.set_networks(spec, defined, report);
+        let mut fixed = defined
+            .values()
+            .filter(|network| !network.subnets.is_empty());
+        if let Some(address) = fixed.find_map(|network| network.address_used_by(spec)) {
+            let why = format!(
+                "it relies on {address} from `ipam`, but workers choose the addresses: use the name of a service, or the range of `worker start --container-network`"
+            );
+            report.unsupported(
+                member.key.line,
+                &format!("services.{}", member.key.name),
+                &why,
+            );
+        }
     }
     let mut owners = BTreeMap::new();
     for (spec, Member { key, .. }) in specs.iter().zip(members) {
@@ -187,7 +235,51 @@ impl Network {
         Network {
             name: full_name(stack, name),
             is_internal: false,
+            subnets: Vec::new(),
         }
+    }
+
+    /// Most files name a subnet only to avoid a collision, which workers do by themselves.
+    fn read_ipam(&mut self, path: &str, node: &Node, report: &mut Report) {
+        for (key, node, path) in report.fields(path, node) {
+            match (key.name.as_str(), node.text()) {
+                ("driver", Some("default")) => {}
+                ("config", _) => {
+                    for pool in report.list(&path, node) {
+                        let text = super::field(pool, "subnet").and_then(Node::text);
+                        match text.and_then(subnet) {
+                            Some(subnet) => self.subnets.push(subnet),
+                            None => report.unsupported(pool.line, &path, NO_ADDRESSES),
+                        }
+                    }
+                    let why = "containers get addresses from a free subnet of their worker instead: see `worker start --container-network`";
+                    report.note(key.line, &path, why);
+                }
+                _ => report.unsupported(key.line, &path, NO_ADDRESSES),
+            }
+        }
+    }
+
+    /// An address of its subnets on which a service relies, as in a list of trusted proxies.
+    fn address_used_by(&self, spec: &Spec) -> Option<Ipv4Addr> {
+        let container = &spec.container;
+        let texts = spec
+            .env
+            .values()
+            .chain(&spec.command)
+            .chain(&container.args);
+        let texts = texts.chain(container.extra_hosts.iter().map(|host| &host.address));
+        let servers = Vec::from_iter(container.dns.servers.iter().map(ToString::to_string));
+        let words = texts
+            .chain(&servers)
+            .flat_map(|text| text.split(|letter: char| !letter.is_ascii_digit() && letter != '.'));
+        let mut addresses = words.filter_map(|word| word.parse::<Ipv4Addr>().ok());
+        addresses.find(|address| {
+            let mut subnets = self.subnets.iter();
+            subnets.any(|(first, length)| {
+                (first.to_bits() ^ address.to_bits()).leading_zeros() >= *length
+            })
+        })
     }
 
     fn read(name: &Key, path: &str, node: &Node, report: &mut Report) -> Self {
@@ -215,7 +307,8 @@ impl Network {
                         }
                     }
                 }
-                ("driver" | "enable_ipv4" | "enable_ipv6" | "ipam", _) => {
+                ("ipam", _) => network.read_ipam(&path, node, report),
+                ("driver" | "enable_ipv4" | "enable_ipv6", _) => {
                     report.unsupported(key.line, &path, NO_ADDRESSES);
                 }
                 (other, _) if other.starts_with("x-") => {}
@@ -228,6 +321,11 @@ impl Network {
         }
         network
     }
+}
+
+fn subnet(text: &str) -> Option<(Ipv4Addr, u32)> {
+    let (address, length) = text.split_once('/')?;
+    address.parse().ok().zip(length.parse().ok())
 }
 
 /// Parses one entry of `expose`.

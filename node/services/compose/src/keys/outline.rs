@@ -6,6 +6,7 @@ use crate::yaml::{Key, Node, Value};
 
 /// Keys of a service that decide neither where its tasks run nor when they get calls.
 const OF_THE_APPLICATION: &str = "build cap_add cap_drop command configs container_name devices \
+    dns dns_opt dns_search x-aliases \
     entrypoint env_file environment extra_hosts group_add hostname image init label_file labels \
     logging networks pids_limit privileged read_only secrets security_opt shm_size stdin_open \
     stop_signal storage_opt sysctls tmpfs tty ulimits user working_dir x-registry-secret";

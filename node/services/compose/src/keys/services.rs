@@ -27,15 +27,6 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("cpuset", "tasks cannot be bound to CPUs"),
     ("credential_spec", "there are no such credentials here"),
     ("device_cgroup_rules", "name the devices under `devices`"),
-    (
-        "dns",
-        "remove it, and name the servers in the workers' /etc/resolv.conf, or use `extra_hosts`",
-    ),
-    ("dns_opt", "remove it, and set the variable RES_OPTIONS"),
-    (
-        "dns_search",
-        "remove it, and name the domains in the workers' /etc/resolv.conf",
-    ),
     ("domainname", "write the full name in `hostname`"),
     ("external_links", "use the name of the service"),
     ("gpus", "name the devices under `devices`"),
@@ -190,6 +181,7 @@ impl ServiceReader<'_, '_> {
                 }
             }
             "x-routes" => spec.routes = super::routes::read(&path, node, self.defined, report),
+            "x-aliases" => self.member.add_checked_aliases(&path, node, spec, report),
             "container_name" => self.member.add_alias(&path, node, report),
             "hostname" => {
                 spec.container.hostname = Some(report.text(&path, node));

@@ -176,6 +176,19 @@ networks: {n: }";
 }
 
 #[test]
+fn checked_aliases_resolvers_and_unused_subnets_are_accepted() {
+    let text = "services:
+  db: {image: a, x-aliases: {Primary: 'GET :8008/primary'}, dns: 9.9.9.9, dns_search: [lan]}
+networks: {default: {ipam: {config: [{subnet: 172.20.0.0/24}]}}}";
+    let specs = stack(text, &[]).unwrap().specs;
+    let db = &specs[0].container;
+    assert!(db.aliases.contains("primary"));
+    assert_eq!(db.alias_checks["primary"].path, "/primary");
+    assert_eq!((db.dns.servers.len(), db.dns.search.len()), (1, 1));
+    assert!(stack(&text.replace("9.9.9.9", "172.20.0.2"), &[]).is_err());
+}
+
+#[test]
 fn networks_belong_to_their_stack_unless_they_are_external_or_named() {
     let text = "services:
   a: {image: a}

@@ -264,7 +264,11 @@ const WRONG: &[(&str, usize, &str)] = &[
         4,
         "is not a ratio",
     ),
-    ("networks: {a: {ipam: {}}}\n", 4, "choose the addresses"),
+    (
+        "networks: {a: {ipam: {driver: x}}}\n",
+        4,
+        "choose the addresses",
+    ),
     ("secrets: {a: {}}\n", 4, "`external: true`"),
     (
         "secrets:\n  a: {file: ./a.txt}\n",

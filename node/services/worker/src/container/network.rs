@@ -8,6 +8,7 @@ use crate::network::{Attachment, Networking};
 use crate::task::types::ExecutorError;
 use serde_json::{Value, json};
 use service::container::{ExtraHost, HOST_GATEWAY};
+use service::names::Dns;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
@@ -75,8 +76,14 @@ pub(super) fn configure(
     write(&bundle.join("hostname"), &format!("{name}\n"))?;
     let gateway = attachment.as_ref().map(|attachment| attachment.gateway);
     let extra = extra_hosts(assignment, gateway.unwrap_or(Ipv4Addr::LOCALHOST));
+    let dns = &assignment.spec.container.dns;
     let sysctls = &assignment.spec.container.sysctls;
     let Some((attachment, container)) = attachment.zip(assignment.container.as_ref()) else {
+        if *dns != Dns::default() {
+            return Err(permanent_error(
+                "containers of this worker use the resolver of its machine: remove `dns`, or use a worker with a network for containers",
+            ));
+        }
         if !sysctls.is_empty() {
             return Err(permanent_error(
                 "`sysctls` would change the network of this worker's machine, which its containers share: remove them, or use a worker with a network for containers",
@@ -105,7 +112,21 @@ pub(super) fn configure(
         &hosts,
         &format!("{LOCALHOST}\n{extra}{} {name}\n", container.address),
     )?;
-    write(&bundle.join("resolv.conf"), &attachment.resolv_conf)
+    write(
+        &bundle.join("resolv.conf"),
+        &with_dns(attachment.resolv_conf, dns),
+    )
+}
+
+/// In `resolv.conf`, the last search list and the last value of an option count. The servers are
+/// left to the worker's name server, which forwards to them.
+fn with_dns(mut resolv_conf: String, dns: &Dns) -> String {
+    for (key, words) in [("search", &dns.search), ("options", &dns.options)] {
+        if !words.is_empty() {
+            resolv_conf += &format!("{key} {}\n", words.join(" "));
+        }
+    }
+    resolv_conf
 }
 
 /// Lines for `/etc/hosts`.
