@@ -416,7 +416,13 @@ impl Gateway {
         let servers = match caller {
             // Queries would be a way out of an internal network.
             Some(caller) if caller.is_internal => return Query::parse(query)?.deny(),
-            Some(caller) if !caller.dns_servers.is_empty() => caller.dns_servers,
+            Some(mut caller) if !caller.dns_servers.is_empty() => {
+                // Queries leave as the machine, which would reach the containers of all networks.
+                caller
+                    .dns_servers
+                    .retain(|ip| !self.is_inside((ip.to_canonical(), 53).into()));
+                caller.dns_servers
+            }
             _ => lock(&self.servers).clone(),
         };
         for server in servers {
