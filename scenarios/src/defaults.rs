@@ -51,6 +51,7 @@ impl Default for Workload {
             node_churn: false,
             what_if: false,
             webhooks: false,
+            builtin: false,
             proxy_alone: false,
             streams: false,
             callers: Vec::new(),

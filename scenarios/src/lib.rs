@@ -302,6 +302,9 @@ pub struct Workload {
     /// The cluster notifies a flaky webhook receiver, which must learn of all long outages.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub webhooks: bool,
+    /// Two stacks use the built-in Kafka and etcd from their containers. Needs whole machines.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub builtin: bool,
     /// In place of a cluster, one proxy gets generated tables and calls.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub proxy_alone: bool,

@@ -154,6 +154,7 @@ const FILES: &[(&str, &str)] = files![
     "worker-power-blip",
     "route-certificates",
     "webhooks",
+    "builtin",
     "two-voters",
     "streams-saved-power-loss",
     "streams-removed-restarts",

@@ -195,6 +195,11 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         Err(failure) => return recorder.fail(failure),
     };
     let stacks = GeneratedStacks::start(cluster, &done).await;
+    let builtins = if plan.scenario.workload.builtin {
+        Some(crate::stacks::builtin::Builtins::start(cluster, &done).await)
+    } else {
+        None
+    };
     let webhooks = if plan.scenario.workload.webhooks {
         Some(crate::oracle::webhooks::Webhooks::start(cluster).await)
     } else {
@@ -232,6 +237,9 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         workloads.push(Box::new(crate::access::Authentication(cluster.clone())));
     }
     workloads.push(Box::new(health::Health::start(cluster, clients)));
+    if let Some(builtins) = builtins {
+        workloads.push(Box::new(builtins));
+    }
     if let Some(webhooks) = webhooks {
         workloads.push(Box::new(webhooks));
     }

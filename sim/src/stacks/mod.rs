@@ -10,6 +10,7 @@
 //! `kills` interrupts busy workers, and `reports` checks what the managers record about tasks.
 //! `images` checks what is pulled before a task stops, and what is kept for a failover.
 
+pub(crate) mod builtin;
 mod images;
 mod kills;
 mod operator;

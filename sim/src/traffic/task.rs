@@ -85,6 +85,11 @@ impl Server {
         join_all(own.port_map().into_iter().map(listen)).await;
     }
 
+    pub(crate) fn connect(&self, name: &str, port: u16) -> io::Result<Stream> {
+        self.bridge
+            .connect_name(&self.program.assignment, name, port)
+    }
+
     /// Sends a request from this container to a name.
     pub(crate) async fn call(&self, order: Arc<Order>) -> io::Result<()> {
         let Destination { host, port, .. } = &order.to;

@@ -156,7 +156,8 @@ pub(crate) fn config_of(
 pub(crate) fn with_hardware(cluster: &Cluster, configured: MachineInfo) -> MachineInfo {
     MachineInfo {
         platform: "linux/amd64".to_owned(),
-        containers: cluster.plan.generated.services.is_some(),
+        containers: cluster.plan.generated.services.is_some()
+            || cluster.plan.scenario.workload.builtin,
         capacity: CAPACITY,
         ..configured
     }

@@ -12,6 +12,7 @@
 //! [`watches`]. [`memory`]: the same for clients. `members`: membership changes.
 
 pub mod backup;
+pub mod builtin;
 pub mod certificates;
 mod history;
 pub mod key_distribution;

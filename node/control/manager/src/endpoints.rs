@@ -8,6 +8,7 @@
 use base::types::{ServiceId, WorkerId};
 use fleet::Fleet;
 use scheduler::model::{Service, Task};
+use service::builtin::Builtin;
 use service::spec::{Mode, Traffic};
 use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +35,15 @@ pub struct Endpoints {
 impl Endpoints {
     /// Reads a newer fleet. An older one is ignored.
     pub fn update(&mut self, cluster: &ClusterState) {
+        self.update_with(cluster, &Vec::new);
+    }
+
+    /// As [`Endpoints::update`], with the managers' etcd addresses, which the state lacks.
+    pub fn update_with(
+        &mut self,
+        cluster: &ClusterState,
+        etcd_ports: &dyn Fn() -> Vec<(u64, String)>,
+    ) {
         if cluster.index <= self.index {
             return;
         }
@@ -45,7 +55,17 @@ impl Endpoints {
             if service.removing || !service.current.spec.is_reachable() {
                 continue;
             }
-            let now = of_service(cluster, service);
+            let mut now = of_service(cluster, service);
+            now.managers = match service.current.spec.builtin {
+                Some(Builtin::Kafka) => cluster
+                    .streams
+                    .brokers
+                    .iter()
+                    .map(|(id, broker)| (id.0, broker.address.clone()))
+                    .collect(),
+                Some(Builtin::Etcd) => etcd_ports(),
+                None => Vec::new(),
+            };
             let known = before.remove(&service.id);
             let entry = known.filter(|(_, known)| *known == now).unwrap_or_else(|| {
                 self.changed = cluster.index;
@@ -125,6 +145,7 @@ fn part(service: &ServiceEndpoints, worker: WorkerId) -> ServiceEndpoints {
         loopback_ports: service.loopback_ports.clone(),
         networks: service.networks.clone(),
         starting: service.starting.clone(),
+        managers: service.managers.clone(),
         routes: service.routes.clone(),
         policy: service.policy.clone(),
         certificates: service.certificates.clone(),
@@ -168,6 +189,7 @@ fn of_service(cluster: &ClusterState, service: &Service) -> ServiceEndpoints {
         loopback_ports: spec.loopback_ports(),
         networks,
         starting: starting.take(TASKS_MAX).collect(),
+        managers: Vec::new(),
         traffic: Traffic {
             current_percent: service.current_percent(),
             ..spec.traffic

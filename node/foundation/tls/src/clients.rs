@@ -3,6 +3,7 @@
 //! Unlike nodes, they may use TLS 1.2 and RSA, and certificates of the operator's own authority.
 //! That authority is trusted only here, so it can never make a node.
 
+use crate::builtin::{ProxyRequest, Tenant};
 use crate::first_bytes::FirstBytes;
 use crate::verified::VerifiedStream;
 use crate::verifier::{NodeTime, to_rustls};
@@ -40,6 +41,10 @@ pub(crate) struct ClientRules {
 pub struct Handshake {
     pub is_encrypted: bool,
     pub certificate: Option<Arc<ClientCertificate>>,
+    /// The caller claims to be a worker's proxy. The server must admit it, or close the connection.
+    pub proxy: Option<ProxyRequest>,
+    /// Set by the server when it has admitted a proxy.
+    pub tenant: Option<Arc<Tenant>>,
 }
 
 /// A verified certificate. Its connection ends when it expires, or its authority is not trusted any
@@ -106,6 +111,10 @@ impl Tls {
     ) -> Result<(Stream, Handshake), Error> {
         let stream = FirstBytes::read(stream).await.map_err(Error::Failed)?;
         let rules = self.0.client_rules.borrow().clone();
+        if stream.is_proxy() {
+            let allow_plaintext = rules.requirement == TlsRequirement::Nothing;
+            return Box::pin(self.accept_proxy(Box::new(stream), allow_plaintext)).await;
+        }
         if !stream.is_tls() {
             return match rules.requirement {
                 TlsRequirement::Nothing => Ok((Box::new(stream), Handshake::default())),
@@ -116,7 +125,7 @@ impl Tls {
         let stream = acceptor.accept(stream).await.map_err(explain)?;
         let mut handshake = Handshake {
             is_encrypted: true,
-            certificate: None,
+            ..Handshake::default()
         };
         let chain = stream.get_ref().1.peer_certificates();
         let Some((first, others)) = chain.and_then(<[_]>::split_first) else {

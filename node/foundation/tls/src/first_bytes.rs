@@ -35,6 +35,10 @@ impl FirstBytes {
         self.bytes == *b"PRI"
     }
 
+    pub(crate) fn is_proxy(&self) -> bool {
+        [crate::builtin::CONNECT, crate::builtin::PROBE].contains(&self.bytes)
+    }
+
     /// Whether this is a TLS connection: a handshake record of version 3.1 to 3.3.
     pub(super) fn is_tls(&self) -> bool {
         matches!(self.bytes, [0x16, 3, 1..=3])

@@ -13,6 +13,7 @@
 //! The ports for clients of etcd and Kafka have other rules: [`clients`], with the operator's
 //! [`files`].
 
+pub mod builtin;
 pub mod clients;
 pub mod files;
 pub mod first_bytes;

@@ -17,6 +17,7 @@ use kv::Access;
 use rt::budget::Account;
 use rt::serve::Connection;
 use std::sync::Arc;
+use tls::builtin::Tenant;
 use tls::clients::{ClientCertificate, Handshake};
 
 /// How a caller proves who it is.
@@ -25,10 +26,22 @@ pub(crate) enum Credential {
     /// The text of an API key or admin key.
     Key(String),
     Certificate(Arc<ClientCertificate>),
+    /// It came through a built-in service, and any token of its own is ignored.
+    Tenant(Arc<Tenant>),
 }
 
 impl Credential {
+    pub(crate) fn tenant(&self) -> Option<&Arc<Tenant>> {
+        match self {
+            Credential::Tenant(tenant) => Some(tenant),
+            _ => None,
+        }
+    }
+
     pub(crate) fn of(headers: &HeaderMap, handshake: &Handshake) -> Self {
+        if let Some(tenant) = &handshake.tenant {
+            return Credential::Tenant(Arc::clone(tenant));
+        }
         match (token(headers), &handshake.certificate) {
             (Some(key), _) => Credential::Key(key.to_owned()),
             (None, Some(certificate)) => Credential::Certificate(Arc::clone(certificate)),
@@ -48,7 +61,7 @@ impl Node {
         client: &Connection,
         credential: &Credential,
     ) -> Result<Grants, Status> {
-        if !self.requires_auth(client) {
+        if !self.requires_auth(client) && credential.tenant().is_none() {
             return Ok(Grants::all());
         }
         match credential {
@@ -60,6 +73,10 @@ impl Node {
                     Status::new(Code::PermissionDenied, message)
                 })
             }
+            Credential::Tenant(tenant) if self.handle.accepts_tenant(tenant) => {
+                Ok(tenant.grants.clone())
+            }
+            Credential::Tenant(_) => Err(PERMISSION_DENIED),
             // etcd's text for a call without a user.
             Credential::None => Err(USER_EMPTY),
         }
@@ -78,6 +95,7 @@ impl Node {
                 let key = self.handle.key_of_certificate(certificate);
                 api_key::owner(Some(&key.ok_or(PERMISSION_DENIED)?.id))
             }
+            Credential::Tenant(tenant) => tenant.user.clone(),
             _ => client.address_as_owner(),
         };
         let refused = |why| Status::new(Code::ResourceExhausted, format!("etcdserver: {why}"));
@@ -92,7 +110,7 @@ impl Node {
         credential: &Credential,
     ) -> Result<(), Status> {
         let may_be_new = match credential {
-            Credential::None => false,
+            Credential::None | Credential::Tenant(_) => false,
             Credential::Key(key) => {
                 api_key::id_of(key).is_some() || key.starts_with(admin_key::PREFIX)
             }
@@ -124,6 +142,7 @@ impl Call {
         let handle = &self.node.handle;
         match &self.credential {
             Credential::None => None,
+            Credential::Tenant(tenant) => Some(tenant.user.clone()),
             Credential::Key(key) => handle.user_of(key),
             Credential::Certificate(certificate) => {
                 Some(handle.key_of_certificate(certificate)?.user.to_string())

@@ -46,7 +46,7 @@ pub(crate) fn authenticate(
 pub(crate) fn status(call: &Call, _: AnyRequest) -> Result<AuthStatusResponse, Status> {
     Ok(AuthStatusResponse {
         header: call.current_header(),
-        enabled: call.node.requires_auth(&call.client),
+        enabled: call.node.requires_auth(&call.client) && call.credential.tenant().is_none(),
     })
 }
 

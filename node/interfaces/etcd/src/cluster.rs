@@ -44,7 +44,10 @@ fn member_list(call: &Call) -> MembersResponse {
         id: member.member.id,
         name: member.member.name.clone(),
         peer_urls: vec![format!("http://{}", member.member.peer)],
-        client_urls: if member.member.id == status.id.0 {
+        client_urls: if let Some(tenant) = call.credential.tenant() {
+            let url = format!("http://{}:2379", tenant.host(member.member.id));
+            Vec::from_iter((!member.member.etcd.is_empty()).then_some(url))
+        } else if member.member.id == status.id.0 {
             vec![format!("{scheme}://{}", call.node.address)]
         } else {
             let address = Some(&member.member.etcd).filter(|address| !address.is_empty());

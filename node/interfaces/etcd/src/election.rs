@@ -182,7 +182,9 @@ pub(crate) async fn observe(
         if kv.is_some() && kv != sent {
             sent.clone_from(&kv);
             let header = call.header(at.unsigned_abs());
-            answer.send(&LeaderResponse { header, kv }).await?;
+            answer
+                .send(&call.namespace().response(LeaderResponse { header, kv }))
+                .await?;
         }
         query.revision = tokio::select! {
             biased; // Nothing is read for a client that has gone.

@@ -153,7 +153,9 @@ async fn respond(
 ) -> Result<Response, Status> {
     let (head, body) = request.into_parts();
     // With TLS the client has verified the host name, so no page can have rebound it.
-    if !handshake.is_encrypted || head.headers.contains_key(header::ORIGIN) {
+    // The clients of a built-in service use their own names for it.
+    let knows_host = handshake.is_encrypted || handshake.tenant.is_some();
+    if !knows_host || head.headers.contains_key(header::ORIGIN) {
         check_site(&node, &head)?;
     }
     let path = head.uri.path();

@@ -10,7 +10,9 @@ use crate::messages::{
     AnyRequest, HeaderResponse, LeaseGrantRequest, LeaseLeasesResponse, LeaseRequest,
     LeaseResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::status::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, PERMISSION_DENIED, Status, TIMEOUT};
+use crate::status::{
+    LEASE_EXISTS, LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, PERMISSION_DENIED, Status, TIMEOUT,
+};
 use base::types::LeaseId;
 use futures::FutureExt;
 use futures::future::join_all;
@@ -35,6 +37,13 @@ pub(crate) async fn grant(
         return Err(LEASE_TTL_TOO_LARGE);
     }
     let ttl = request.ttl.max(TTL_MIN).unsigned_abs();
+    if let Some(base) = call.namespace().lease_base() {
+        if request.id != 0 {
+            let message = "etcdserver: a built-in service chooses the ids of leases: send ID 0";
+            return Err(Status::new(crate::status::Code::InvalidArgument, message));
+        }
+        return grant_to_tenant(call, base, ttl * 1_000).await;
+    }
     let grant = LeaseGrant {
         ttl_ms: ttl * 1_000,
         id: request.id.cast_unsigned(),
@@ -43,9 +52,26 @@ pub(crate) async fn grant(
     response(call, revision, &done)
 }
 
+async fn grant_to_tenant(call: &Call, base: i64, ttl_ms: u64) -> Result<LeaseResponse, Status> {
+    // Another manager may be at the same number. Each retry then jumps far ahead.
+    for step in [1, 1 << 24, 1 << 28] {
+        let before = call
+            .node
+            .next_lease
+            .fetch_add(step, std::sync::atomic::Ordering::Relaxed);
+        let id = base.cast_unsigned() + u64::from(before.wrapping_add(step).max(1));
+        match call.commit(Op::LeaseGrant(LeaseGrant { ttl_ms, id })).await {
+            Ok((revision, done)) => return response(call, revision, &done),
+            Err(error) if error == LEASE_EXISTS => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Err(LEASE_EXISTS)
+}
+
 pub(crate) async fn revoke(call: &Call, request: LeaseRequest) -> Result<HeaderResponse, Status> {
     call.check_some_key(Role::Operate)?;
-    let id = request.id.cast_unsigned();
+    let id = call.namespace().lease(request.id).cast_unsigned();
     let checking = || call.node.handle.may_revoke(&call.grants, LeaseId(id));
     if !call.retry_overloaded(checking).await? {
         return Err(PERMISSION_DENIED);
@@ -105,7 +131,7 @@ pub(crate) async fn keep_alive(
 
 async fn renew(call: &Call, id: i64) -> Result<LeaseResponse, Status> {
     let alive = LeaseKeepAlive {
-        id: id.cast_unsigned(),
+        id: call.namespace().lease(id).cast_unsigned(),
     };
     match call.commit(Op::LeaseKeepAlive(alive)).await {
         Ok((revision, done)) => response(call, revision, &done),
@@ -135,7 +161,7 @@ pub(crate) async fn time_to_live(
 ) -> Result<LeaseTimeToLiveResponse, Status> {
     call.check_some_key(Role::Read)?;
     call.read_cluster().await?;
-    let id = LeaseId(request.id.cast_unsigned());
+    let id = LeaseId(call.namespace().lease(request.id).cast_unsigned());
     let reading = || call.node.handle.leases(Some(id));
     let found = call.retry_overloaded(reading).await?.pop();
     if request.keys {
@@ -161,12 +187,16 @@ pub(crate) async fn time_to_live(
 }
 
 pub(crate) async fn list(call: &Call, _: AnyRequest) -> Result<LeaseLeasesResponse, Status> {
-    call.check_reader()?;
+    if call.credential.tenant().is_none() {
+        call.check_reader()?;
+    }
     call.read_cluster().await?;
     let leases = call
         .retry_overloaded(|| call.node.handle.leases(None))
         .await?;
     let ids = leases.into_iter().map(|lease| lease.id.0.cast_signed());
+    let namespace = call.namespace();
+    let ids = ids.filter(|id| namespace.lease(*id) == *id);
     Ok(LeaseLeasesResponse {
         header: call.current_header(),
         leases: ids.map(|id| LeaseRequest { id }).collect(),

@@ -37,6 +37,7 @@ mod json;
 mod kv;
 mod lease;
 pub mod messages;
+mod namespace;
 pub mod server;
 mod services;
 mod snapshot;
@@ -88,6 +89,8 @@ struct Node {
     budget: Budget,
     /// Calls that have shown no valid key yet.
     anonymous_calls: Pool,
+    /// The lower half of the next lease id of a built-in service. It starts at a random number.
+    next_lease: std::sync::atomic::AtomicU32,
     /// When a failed TLS handshake was last logged.
     handshake_logged_at: Mutex<Option<Instant>>,
     /// Cancelled when the node is stopping. If each connection watched the status itself, each

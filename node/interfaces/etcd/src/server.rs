@@ -11,8 +11,10 @@ use base::config::Limits;
 use bytes::Bytes;
 use h2::server::{Builder, Connection, SendResponse};
 use h2::{Ping, PingPong, RecvStream};
+use handle::builtin::Builtin;
 use handle::{Condition, Handle, Status};
 use http::Request;
+use rand_core::RngCore;
 use rt::budget::{Budget, Purpose};
 use rt::net::Listener;
 use rt::pool::Pool;
@@ -95,6 +97,7 @@ pub fn serve(
         metrics: options.metrics,
         budget: options.budget,
         anonymous_calls: Pool::new(ANONYMOUS_CALLS_MAX),
+        next_lease: env.rngs.stream("etcd leases").next_u32().into(),
         closing: CancellationToken::new(),
     });
     tasks.spawn(close(Arc::clone(&node)));
@@ -129,7 +132,16 @@ async fn connection(
 ) -> Result<(), String> {
     let timeout = Duration::from_millis(node.limits.slow_client_ms);
     let opening = async {
-        let (stream, handshake) = open_tls(&node, &client, stream).await?;
+        let (mut stream, mut handshake) = open_tls(&node, &client, stream).await?;
+        if let Some(request) = handshake.proxy.take() {
+            let admitting =
+                node.handle
+                    .admit_proxy(&mut stream, request, Builtin::Etcd, client.is_container());
+            let admitted = Box::pin(admitting).await;
+            let tenant = admitted.and_then(|tenant| tenant.ok_or_else(|| "a probe".to_owned()));
+            handshake.tenant =
+                Some(tenant.map_err(|why| tls::Error::Failed(std::io::Error::other(why)))?);
+        }
         let stream = FirstBytes::read(stream).await.map_err(tls::Error::Failed)?;
         Ok::<_, tls::Error>((stream, handshake))
     };

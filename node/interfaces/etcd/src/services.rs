@@ -176,6 +176,10 @@ async fn dispatch(
         requests.limit(LOGIN_BYTES_MAX, &place.account);
         let request = anonymous(&node, receive_login(&node, metadata.timeout, requests)).await?;
         let request: AuthenticateRequest = request.decode()?;
+        if metadata.credential.tenant().is_some() {
+            // Clients then go on without a token.
+            return Err(crate::status::AUTH_NOT_ENABLED);
+        }
         let credential = Credential::Key(request.password.clone());
         anonymous(&node, node.catch_up_for(client, &credential)).await?;
         let response = auth::authenticate(&node, client, request)?;
@@ -234,7 +238,7 @@ async fn dispatch(
         }
         "Election/Observe" => {
             let received = receive(&mut call, method, requests).await?;
-            let request = received.decode()?;
+            let request = call.namespace().request(received.decode()?);
             Box::pin(election::observe(&mut call, request, answer)).await
         }
         _ => {
@@ -320,15 +324,23 @@ async fn unary(
                 .map(|message| answer.encode(&message))
         };
     }
+    let namespace = call.namespace();
+    macro_rules! with_keys {
+        ($handler:path, $request:expr $(, $answer:expr)?) => {
+            Box::pin($handler(call, namespace.request($request) $(, $answer)?))
+                .await
+                .map(|message| answer.encode(&namespace.response(message)))
+        };
+    }
     match method {
-        "KV/Range" => encode!(kv::range(call, request.decode()?)),
-        "KV/Put" => encode!(kv::put(call, request.decode()?)),
-        "KV/DeleteRange" => encode!(kv::delete_range(call, request.decode()?)),
-        "KV/Txn" => encode!(kv::txn(call, txn::decode(&request)?)),
+        "KV/Range" => with_keys!(kv::range, request.decode()?),
+        "KV/Put" => with_keys!(kv::put, request.decode()?),
+        "KV/DeleteRange" => with_keys!(kv::delete_range, request.decode()?),
+        "KV/Txn" => with_keys!(kv::txn, txn::decode(&request)?),
         "KV/Compact" => encode!(kv::compact(call, request.decode()?)),
         "Lease/LeaseGrant" => encode!(lease::grant(call, request.decode()?)),
         "Lease/LeaseRevoke" => encode!(lease::revoke(call, request.decode()?)),
-        "Lease/LeaseTimeToLive" => encode!(lease::time_to_live(call, request.decode()?)),
+        "Lease/LeaseTimeToLive" => with_keys!(lease::time_to_live, request.decode()?),
         "Lease/LeaseLeases" => encode!(lease::list(call, request.decode()?)),
         "Cluster/MemberList" => encode!(cluster::members(call, request.decode()?)),
         "Cluster/MemberRemove" => encode!(cluster::remove(call, request.decode()?)),
@@ -341,12 +353,12 @@ async fn unary(
         "Maintenance/HashKV" => encode!(cluster::hash_kv(call, request.decode()?)),
         "Maintenance/MoveLeader" => encode!(cluster::move_leader(call, request.decode()?)),
         "Maintenance/Downgrade" => Err(Status::unimplemented(DOWNGRADE)),
-        "Lock/Lock" => encode!(election::lock(call, request.decode()?, answer)),
-        "Lock/Unlock" => encode!(election::unlock(call, request.decode()?)),
-        "Election/Campaign" => encode!(election::campaign(call, request.decode()?, answer)),
-        "Election/Proclaim" => encode!(election::proclaim(call, request.decode()?)),
-        "Election/Leader" => encode!(election::leader(call, request.decode()?)),
-        "Election/Resign" => encode!(election::resign(call, request.decode()?)),
+        "Lock/Lock" => with_keys!(election::lock, request.decode()?, answer),
+        "Lock/Unlock" => with_keys!(election::unlock, request.decode()?),
+        "Election/Campaign" => with_keys!(election::campaign, request.decode()?, answer),
+        "Election/Proclaim" => with_keys!(election::proclaim, request.decode()?),
+        "Election/Leader" => with_keys!(election::leader, request.decode()?),
+        "Election/Resign" => with_keys!(election::resign, request.decode()?),
         "Auth/AuthStatus" => encode!(async { auth::status(call, AnyRequest {}) }),
         _ => match method.strip_prefix("Auth/") {
             Some(method) => encode!(async { auth::other(method) }),

@@ -178,7 +178,10 @@ impl Watches {
 
     async fn handle(&mut self, request: WatchRequest, answer: &mut Answer) -> Result<(), Status> {
         match request.request {
-            Some(WatchAction::Create(create)) => self.create(create, answer).await,
+            Some(WatchAction::Create(create)) => {
+                let create = self.call.namespace().request(create);
+                self.create(create, answer).await
+            }
             Some(WatchAction::Cancel(cancel)) => {
                 self.subscription.remove(cancel.watch_id);
                 if self.all.remove(&cancel.watch_id).is_none() {
@@ -504,6 +507,7 @@ impl Watches {
                 fragment,
                 ..self.response(id, through)
             };
+            let response = self.call.namespace().response(response);
             answer.send(&response).await?;
         }
         Ok(())

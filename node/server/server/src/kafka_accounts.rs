@@ -3,10 +3,13 @@
 use access::{AccessSettings, AuthMode};
 use base::types::Consistency;
 use handle::Handle;
+use handle::builtin::Builtin;
 use identity::ApiKey;
+use rt::Stream;
 use rt::net::BoxFuture;
 use std::sync::Arc;
 use tls::Tls;
+use tls::builtin::{ProxyRequest, Tenant};
 use tls::clients::ClientCertificate;
 
 pub(crate) struct ClusterAccounts(pub(crate) Handle);
@@ -34,6 +37,22 @@ impl kafka::access::Accounts for ClusterAccounts {
 
     fn is_admin_key(&self, text: &str) -> bool {
         self.0.check_admin_key(text).is_ok()
+    }
+
+    fn admit_proxy<'a>(
+        &'a self,
+        stream: &'a mut Stream,
+        request: ProxyRequest,
+        is_container: bool,
+    ) -> BoxFuture<'a, Result<Option<Arc<Tenant>>, String>> {
+        Box::pin(
+            self.0
+                .admit_proxy(stream, request, Builtin::Kafka, is_container),
+        )
+    }
+
+    fn accepts_tenant(&self, tenant: &Tenant) -> bool {
+        self.0.accepts_tenant(tenant)
     }
 
     fn now_ms(&self) -> u64 {

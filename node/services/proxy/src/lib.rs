@@ -38,6 +38,7 @@ mod acme;
 mod addresses;
 pub mod admission;
 pub mod breaker;
+mod builtin;
 pub mod callers;
 mod connection;
 pub mod gate;

@@ -174,6 +174,7 @@ pub struct Proxy {
     /// The network on which it listens.
     listeners: Net,
     tunnels: Tunnels,
+    pub(crate) manager_probes: crate::builtin::Probes,
     pub(crate) tasks: TaskGroup,
     /// The table that is in effect.
     table: watch::Sender<Arc<Table>>,
@@ -199,6 +200,7 @@ impl Proxy {
     pub fn new(env: &Env, tasks: &TaskGroup, host: String, limits: Limits) -> Self {
         Proxy {
             clock: env.clock.clone(),
+            manager_probes: Arc::default(),
             net: env.net.clone(),
             listeners: env.net.clone(),
             tunnels: Tunnels::new(env.clock.clone()),
@@ -424,6 +426,12 @@ impl Proxy {
         else {
             return tracing::debug!(name, "a task has called a service that does not exist");
         };
+        if !table.services[&id].managers.is_empty() {
+            // On any port: Compose files often give Kafka another one for containers.
+            let addresses = table.services[&id].manager_addresses(slot);
+            drop(table);
+            return Box::pin(crate::builtin::forward(&self, id, addresses, client)).await;
+        }
         let tasks = &table.services[&id].tasks;
         if !tasks.is_empty() && !tasks.values().any(|task| task.port(port).is_some()) {
             if let Ok(call) = Measured::begin(&shared, &self.clock, caller, None) {

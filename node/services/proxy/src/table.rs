@@ -101,6 +101,9 @@ pub struct Service {
     pub policy: service::policy::CallPolicy,
     /// Number of slots of a replicated service.
     pub replicas: u32,
+    /// The managers that serve a built-in service, with their addresses. Their ids are its slots.
+    #[serde(default)]
+    pub managers: Vec<(u64, String)>,
     /// Tasks that accept new connections.
     pub tasks: BTreeMap<TaskId, Backend>,
     /// Containers that are not healthy yet. Names lead to them if no task is healthy: members of
@@ -113,6 +116,7 @@ impl Service {
     pub fn slots(&self) -> impl Iterator<Item = u64> {
         let all = self.tasks.values().chain(self.starting.values());
         all.map(|backend| backend.slot)
+            .chain(self.managers.iter().map(|(id, _)| *id))
     }
 
     /// Where one of its published ports answers, if others answer on `host`. Workers that share a
@@ -147,6 +151,14 @@ impl Service {
             Some((alias, _)) => format!("{CHECKED_MARK}{alias}.{}", self.name),
             None => self.name.clone(),
         }
+    }
+
+    pub(crate) fn manager_addresses(&self, slot: Option<u64>) -> Vec<String> {
+        let meant = self
+            .managers
+            .iter()
+            .filter(|(id, _)| slot.is_none_or(|slot| slot == *id));
+        meant.map(|(_, address)| address.clone()).collect()
     }
 
     /// Whether it has this name, with or without its stack.

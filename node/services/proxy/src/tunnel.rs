@@ -164,6 +164,15 @@ impl Tunnels {
         }
     }
 
+    /// Opens TLS to a manager, unless this worker neither has nor needs a certificate.
+    pub(crate) async fn secure_to_manager(&self, stream: Stream) -> io::Result<Stream> {
+        if !self.tls.has_certificate() && self.allows_plaintext() {
+            return Ok(stream);
+        }
+        let connected = self.tls.connect(stream, Expected::AnyManager).await;
+        Ok(connected.map_err(io::Error::other)?.0)
+    }
+
     /// Verifies a caller, and reads its request. This may take any time.
     pub async fn accept(&self, stream: Stream) -> io::Result<Incoming> {
         let policy = AcceptPolicy {

@@ -31,6 +31,7 @@ impl Spec {
         let mut faults = Vec::new();
         faults.extend(name("the service's name", &self.name).err());
         self.check_stack(&mut faults);
+        self.check_builtin(&mut faults);
         self.check_program(&mut faults);
         self.check_container(&mut faults);
         self.check_schedule(&mut faults);
@@ -73,7 +74,7 @@ impl Spec {
     fn check_program(&self, faults: &mut Vec<String>) {
         let mut fault = |text: &str| faults.push(text.to_owned());
         match &self.image {
-            None if self.command.is_empty() => {
+            None if self.command.is_empty() && self.builtin.is_none() => {
                 fault("neither `image` nor `command` is set: set one of them");
             }
             Some(image) if image.is_empty() || image.contains(char::is_whitespace) => {

@@ -451,7 +451,10 @@ impl Spec {
     pub(crate) fn check_container(&self, faults: &mut Vec<String>) {
         let container = &self.container;
         let has_read_only = self.volumes.iter().any(|mount| mount.read_only);
-        if self.image.is_none() && (!crate::is_default(container) || has_read_only) {
+        if self.image.is_none()
+            && self.builtin.is_none()
+            && (!crate::is_default(container) || has_read_only)
+        {
             faults.push("the settings of `container` and read-only volumes need an image: set `image`, or remove them".to_owned());
         }
         container.check_process(faults);

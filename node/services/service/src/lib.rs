@@ -18,6 +18,7 @@
 //! `scheduler`) and running tasks (crate `worker`).
 
 pub mod archive;
+pub mod builtin;
 pub mod check;
 pub mod class;
 pub mod constraint;

@@ -166,7 +166,10 @@ impl Spec {
 
     /// Whether its tasks may have ports. A container may listen on any.
     pub fn is_reachable(&self) -> bool {
-        self.image.is_some() || !self.ports.is_empty() || !self.port_targets().is_empty()
+        self.image.is_some()
+            || self.builtin.is_some()
+            || !self.ports.is_empty()
+            || !self.port_targets().is_empty()
     }
 
     /// The ports as far as tasks depend on them: not the numbers under which they are published.

@@ -44,6 +44,10 @@ pub struct Spec {
     /// Container image. Without one, `command` runs as a process on the worker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// Instead of tasks, the cluster's own Kafka or etcd API serves this name, with a namespace of
+    /// its own. Needs a stack, and 0 replicas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub builtin: Option<crate::builtin::Builtin>,
     /// Program and arguments. With an image: replaces its entrypoint and command.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
@@ -489,6 +493,7 @@ impl Spec {
             mode: Mode::default(),
             replicas: one(),
             image: None,
+            builtin: None,
             command: command.iter().map(|&word| word.to_owned()).collect(),
             env: BTreeMap::new(),
             working_dir: None,

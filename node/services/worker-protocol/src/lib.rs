@@ -266,6 +266,9 @@ pub struct ServiceEndpoints {
     /// Containers with their own network that run, but are not healthy yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub starting: Vec<Endpoint>,
+    /// For a built-in service: the id of each manager that serves it, with the address of its port.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub managers: Vec<(u64, String)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
     /// Number of slots of a replicated service.

@@ -9,12 +9,13 @@ use identity::rights::{Kind, Object, Role};
 use identity::scram::ScramHash;
 use identity::{ApiKey, Grant, Grants, Needed, admin_key};
 use rt::net::BoxFuture;
-use rt::{Clock, Instant};
+use rt::{Clock, Instant, Stream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use stream::ErrorCode;
 use stream::topics::Refusal;
 use tls::Tls;
+use tls::builtin::{ProxyRequest, Tenant};
 use tls::clients::ClientCertificate;
 
 /// The user name for admin keys (`seaworthy key admin`).
@@ -37,6 +38,21 @@ pub trait Accounts: Send + Sync {
     fn catch_up(&self) -> BoxFuture<'_, Result<(), String>>;
     /// Confirms that the keys on this node are at most a moment old.
     fn confirm(&self) -> BoxFuture<'_, Result<(), String>>;
+
+    /// Responds to the proxy of a worker. Returns none after a probe.
+    fn admit_proxy<'a>(
+        &'a self,
+        _stream: &'a mut Stream,
+        _request: ProxyRequest,
+        _is_container: bool,
+    ) -> BoxFuture<'a, Result<Option<Arc<Tenant>>, String>> {
+        Box::pin(async { Err("this server has no built-in services".to_owned()) })
+    }
+
+    /// Whether an admitted connection may go on.
+    fn accepts_tenant(&self, _tenant: &Tenant) -> bool {
+        false
+    }
 }
 
 /// What a client has shown at its login.
@@ -54,6 +70,7 @@ pub(crate) enum Proof {
         proof: Vec<u8>,
     },
     Certificate(Arc<ClientCertificate>),
+    Tenant(Arc<Tenant>),
 }
 
 pub(crate) struct Principal {
@@ -64,6 +81,13 @@ pub(crate) struct Principal {
 }
 
 impl Credential {
+    pub(crate) fn tenant(&self) -> Option<&Tenant> {
+        match &self.proof {
+            Proof::Tenant(tenant) => Some(tenant),
+            _ => None,
+        }
+    }
+
     /// The name of its account ([`rt::budget`]).
     pub(crate) fn owner(&self) -> String {
         identity::api_key::owner(Some(&*self.name).filter(|name| *name != ADMIN))
@@ -82,6 +106,14 @@ impl Credential {
             });
         }
         let key = match &self.proof {
+            Proof::Tenant(tenant) if accounts.accepts_tenant(tenant) => {
+                return Ok(Principal {
+                    user: tenant.user.clone(),
+                    grants: tenant.grants.clone(),
+                    signature: None,
+                });
+            }
+            Proof::Tenant(_) => return Err(ApiKeyRefused::Revoked),
             Proof::Certificate(certificate) => accounts.key_of_certificate(certificate),
             Proof::Password(_) | Proof::Scram { .. } => accounts.key(&self.name),
         };
@@ -89,7 +121,7 @@ impl Credential {
         let now_ms = accounts.now_ms();
         let signature = match &self.proof {
             Proof::Password(text) => key.check(text, now_ms).map(|()| None)?,
-            Proof::Certificate(_) => None,
+            Proof::Certificate(_) | Proof::Tenant(_) => None,
             Proof::Scram {
                 hash,
                 messages,

@@ -61,7 +61,29 @@ pub(crate) async fn open(
     let peer = connection.address();
     let mut session = ConnectionState::new(context, peer, connection.account());
     session.is_container = connection.is_container();
-    let (stream, handshake) = open_tls(context, stream).await?;
+    let (mut stream, handshake) = open_tls(context, stream).await?;
+    if let Some(request) = handshake.proxy {
+        let admitting = context
+            .accounts
+            .admit_proxy(&mut stream, request, session.is_container);
+        let tenant = admitting
+            .await
+            .map_err(Failure::Closed)?
+            .ok_or(Failure::Gone)?;
+        // Its permissions count in every auth mode.
+        session.is_container = true;
+        session.account = connection.identify(&tenant.user)?;
+        session.user.clone_from(&tenant.user);
+        session.credential = Some(Credential {
+            name: tenant.user.clone(),
+            proof: Proof::Tenant(tenant),
+        });
+        return Ok(Opened {
+            stream,
+            received: BytesMut::new(),
+            session,
+        });
+    }
     let mut login = Login {
         context,
         stream,

@@ -83,6 +83,16 @@ pub(crate) struct ConnectionState {
 }
 
 impl ConnectionState {
+    /// The built-in service through which the client came.
+    pub(crate) fn tenant(&self) -> Option<&tls::builtin::Tenant> {
+        self.credential.as_ref()?.tenant()
+    }
+
+    /// What the client does not see of its names.
+    pub(crate) fn prefix(&self) -> &str {
+        self.tenant().map_or("", |tenant| &tenant.prefix)
+    }
+
     pub(crate) fn new(context: &Context, peer: &str, account: Account) -> ConnectionState {
         ConnectionState {
             peer: peer.to_owned(),
@@ -118,7 +128,10 @@ impl Header {
     pub(crate) fn read<T: Wire>(&self, body: &mut Reader) -> Result<T, Malformed> {
         let most = items_max(self.envelope.api.key);
         body.items_left = most;
-        let message = T::read(body)?;
+        let mut message = T::read(body)?;
+        if let Some(tenant) = self.session.tenant() {
+            message.rename(false, &|name| name.insert_str(0, &tenant.prefix));
+        }
         let needed = memory_of(self.length, most - body.items_left);
         self.request_memory.force(needed);
         Ok(message)
@@ -127,6 +140,13 @@ impl Header {
     /// Encodes the answer to this request, with the throttle time. If the client has left too many
     /// others unread, its connection is closed: clients then ask again.
     pub(crate) fn answer(&self, mut message: impl Wire) -> Reply {
+        if let Some(tenant) = self.session.tenant() {
+            message.rename(false, &|name| {
+                if name.starts_with(&tenant.prefix) {
+                    name.replace_range(..tenant.prefix.len(), "");
+                }
+            });
+        }
         message.set_throttle_time(self.throttle.min(THROTTLE_MAX).as_millis() as i32);
         self.observe(message.error_code());
         match self.envelope.answer(&message) {

@@ -157,6 +157,10 @@ pub trait Wire: Sized {
     /// Sets the field `throttle_time_ms`, if there is one.
     fn set_throttle_time(&mut self, _ms: i32) {}
 
+    /// Changes each name of a topic, a group or a transaction in it. `is_name` says whether the
+    /// field that holds this value is one.
+    fn rename(&mut self, _is_name: bool, _change: &dyn Fn(&mut String)) {}
+
     /// The first error code in it; 0 if there is none.
     fn error_code(&self) -> i16 {
         0
@@ -219,6 +223,12 @@ impl Wire for bool {
 }
 
 impl Wire for Option<String> {
+    fn rename(&mut self, is_name: bool, change: &dyn Fn(&mut String)) {
+        if let Some(value) = self {
+            value.rename(is_name, change);
+        }
+    }
+
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
         let Some(length) = from.length(true)? else {
             return Ok(None);
@@ -238,6 +248,13 @@ impl Wire for Option<String> {
 }
 
 impl Wire for String {
+    fn rename(&mut self, is_name: bool, change: &dyn Fn(&mut String)) {
+        // An empty name is absent or invalid, and stays so.
+        if is_name && !self.is_empty() {
+            change(self);
+        }
+    }
+
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
         Option::read(from)?.ok_or(Malformed("a text is null"))
     }
@@ -274,6 +291,12 @@ impl Wire for Bytes {
 }
 
 impl<T: Wire> Wire for Option<Vec<T>> {
+    fn rename(&mut self, is_name: bool, change: &dyn Fn(&mut String)) {
+        if let Some(value) = self {
+            value.rename(is_name, change);
+        }
+    }
+
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
         let Some(length) = from.length(false)? else {
             return Ok(None);
@@ -300,6 +323,12 @@ impl<T: Wire> Wire for Option<Vec<T>> {
 }
 
 impl<T: Wire> Wire for Vec<T> {
+    fn rename(&mut self, is_name: bool, change: &dyn Fn(&mut String)) {
+        for value in self {
+            value.rename(is_name, change);
+        }
+    }
+
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
         Option::read(from)?.ok_or(Malformed("an array is null"))
     }
@@ -364,6 +393,13 @@ macro_rules! messages {
                 to.no_tags();
             }
 
+            fn rename(&mut self, _: bool, _change: &dyn Fn(&mut String)) {
+                $(
+                    let is_name = $crate::wire::messages!(@is_name $name $field, self);
+                    $crate::wire::Wire::rename(&mut self.$field, is_name, _change);
+                )*
+            }
+
             fn set_throttle_time(&mut self, _ms: i32) {
                 $($crate::wire::messages!(@throttle $field, self.$field, _ms);)*
             }
@@ -394,6 +430,29 @@ macro_rules! messages {
             }
         }
     )*};
+    // Resource type 2 is a topic.
+    (@is_name $message:ident resource_name, $this:expr) => { $this.resource_type == 2 };
+    (@is_name ConfigChange name, $this:expr) => { false };
+    (@is_name ConfigSynonym name, $this:expr) => { false };
+    (@is_name ConfigValue name, $this:expr) => { false };
+    (@is_name CreatedConfig name, $this:expr) => { false };
+    (@is_name DescribedConfig name, $this:expr) => { false };
+    (@is_name JoinGroupProtocol name, $this:expr) => { false };
+    (@is_name $message:ident name, $this:expr) => { true };
+    (@is_name $message:ident topic, $this:expr) => { true };
+    (@is_name $message:ident topic_name, $this:expr) => { true };
+    (@is_name $message:ident topic_names, $this:expr) => { true };
+    (@is_name $message:ident subscribed_topic_names, $this:expr) => { true };
+    (@is_name $message:ident group_id, $this:expr) => { true };
+    (@is_name $message:ident group_ids, $this:expr) => { true };
+    (@is_name $message:ident groups, $this:expr) => { true };
+    (@is_name $message:ident groups_names, $this:expr) => { true };
+    (@is_name $message:ident key, $this:expr) => { true };
+    (@is_name $message:ident coordinator_keys, $this:expr) => { true };
+    (@is_name $message:ident transactional_id, $this:expr) => { true };
+    (@is_name $message:ident transactional_ids, $this:expr) => { true };
+    (@is_name $message:ident v3_and_below_transactional_id, $this:expr) => { true };
+    (@is_name $message:ident $other:ident, $this:expr) => { false };
     (@throttle throttle_time_ms, $place:expr, $ms:expr) => { $place = $ms };
     (@throttle $other:ident, $place:expr, $ms:expr) => {};
     (@code error_code, $value:expr) => { $value };

@@ -7,6 +7,7 @@ use crate::Api;
 use base::error::{Code, Error};
 use fleet::Fleet;
 use service::Spec;
+use service::builtin::Builtin;
 use service::spec::{PortMode, Protocol};
 use state::ClusterState;
 use std::collections::BTreeSet;
@@ -31,6 +32,7 @@ pub(crate) fn find(spec: &Spec, cluster: &ClusterState, api: &Api) -> Option<u16
 /// Refuses a port that a node has on the machine of a worker: that node could not start again.
 pub(crate) fn check_free(spec: &Spec, api: &Api) -> Result<(), Error> {
     let cluster = api.handle.cluster();
+    check_builtin(spec, &cluster, api)?;
     let workers = cluster.fleet.worker_details.values();
     let machines = Vec::from_iter(workers.filter_map(|details| Some(split(&details.address)?.0)));
     let ports = spec.ports.iter();
@@ -52,6 +54,22 @@ pub(crate) fn check_free(spec: &Spec, api: &Api) -> Result<(), Error> {
         }
     }
     check_task_ports(spec, &cluster.fleet)
+}
+
+/// Refuses a built-in service whose port no manager has.
+fn check_builtin(spec: &Spec, cluster: &ClusterState, api: &Api) -> Result<(), Error> {
+    let protocol = match spec.builtin {
+        Some(Builtin::Kafka) if cluster.streams.brokers.is_empty() => "kafka",
+        Some(Builtin::Etcd) if crate::workers::etcd_ports(&api.handle).is_empty() => "etcd",
+        _ => return Ok(()),
+    };
+    let message = format!(
+        "service {} is built in, but no manager serves {protocol}",
+        spec.name
+    );
+    Err(Error::new(Code::InvalidArgument, message).hint(format!(
+        "set `listen.{protocol}` on the managers, and restart them"
+    )))
 }
 
 /// Refuses a new published port that a worker has given to a task. Workers in turn give no

@@ -152,7 +152,7 @@ impl<'a> StackAccess<'a> {
 
     /// Checks what the tasks of a service get from their worker and from the cluster.
     pub(super) fn check_spec(&self, spec: &Spec) -> Result<(), Error> {
-        if spec.image.is_none() {
+        if spec.image.is_none() && spec.builtin.is_none() {
             self.check_right(Right::HostCommands, spec)?;
         }
         let owner = spec.image.as_deref().and_then(service::uploaded::stack_of);

@@ -261,6 +261,13 @@ pub(crate) async fn endpoints(call: ApiRequest) -> Result<EndpointsAnswer, Error
     }
 }
 
+/// The managers that serve etcd's protocol, with the address.
+pub(crate) fn etcd_ports(handle: &handle::Handle) -> Vec<(u64, String)> {
+    let members = handle.status().members.into_iter();
+    let ports = members.map(|status| (status.member.id, status.member.etcd));
+    ports.filter(|(_, address)| !address.is_empty()).collect()
+}
+
 fn newer_endpoints(
     call: &ApiRequest,
     cluster: &ClusterState,
@@ -268,7 +275,7 @@ fn newer_endpoints(
     after: u64,
 ) -> Option<EndpointsAnswer> {
     let mut endpoints = lock(&call.api.endpoints);
-    endpoints.update(cluster);
+    endpoints.update_with(cluster, &|| etcd_ports(&call.api.handle));
     endpoints.newer(worker, after)
 }
 

@@ -565,6 +565,9 @@ fn check_project_dirs(old: &Spec, new: &Spec) -> Result<(), Error> {
 
 /// Keeps what operators have set with `service update`, and what a Compose file cannot say.
 fn keep_settings_without_keys(new: &mut Spec, old: &Spec) {
+    if new.builtin.is_some() {
+        return;
+    }
     if new.image.is_none() {
         new.upstreams.clone_from(&old.upstreams);
         new.cluster_dns = old.cluster_dns;

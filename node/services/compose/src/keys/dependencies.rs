@@ -118,6 +118,10 @@ fn check(
     let policy = field(node, "restart").or_else(|| field(field(node, "deploy")?, "restart_policy"));
     match dependency.condition {
         _ if spec.schedule.is_some() => return Err("runs only on its schedule"),
+        Condition::Completed if spec.builtin.is_some() => {
+            return Err("is built in, so it never completes");
+        }
+        _ if spec.builtin.is_some() => {}
         Condition::Healthy
             if spec.health.is_none()
                 && (spec.image.is_none() || spec.container.image_health.disable) =>

@@ -139,7 +139,7 @@ impl Member {
             return;
         }
         let (line, path) = (self.key.line, format!("services.{}", self.key.name));
-        if spec.image.is_none() {
+        if spec.image.is_none() && spec.builtin.is_none() {
             let why = "only containers can join networks: set `image`, or remove `networks`";
             return report.unsupported(line, &path, why);
         }

@@ -86,6 +86,14 @@ pub(super) fn read(
         report,
     };
     let fields = reading.report.map(&reading.path, node);
+    if let Some(builtin) = super::builtin::read(name, node, reading.report) {
+        for (key, node) in fields {
+            if super::builtin::KEPT.contains(&key.name.as_str()) {
+                reading.key(key, node);
+            }
+        }
+        return (reading.spec.as_builtin(builtin), reading.member);
+    }
     if field(node, "x-schedule").is_some() {
         reading.spec.restart.condition = RestartCondition::Never;
     } else if !deploy.is_some_and(deploy::is_for_swarm) {

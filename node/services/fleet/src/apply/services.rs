@@ -171,6 +171,11 @@ impl Fleet {
             );
             return refuse(Refusal::Invalid, message);
         }
+        if spec.builtin.is_some() && replicas > 0 {
+            let message =
+                format!("service {name} is built in: the managers serve it, without tasks");
+            return refuse(Refusal::Invalid, message);
+        }
         if replicas > REPLICAS_MAX {
             let message = format!("{replicas} replicas are too many: at most {REPLICAS_MAX}");
             return refuse(Refusal::Invalid, message);

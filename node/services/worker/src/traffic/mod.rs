@@ -219,6 +219,7 @@ impl Catalog {
                 acme_thumbprint: known.acme_thumbprint.clone(),
                 policy: known.policy.clone(),
                 replicas: known.replicas,
+                managers: known.managers.clone(),
                 loopback_ports: known.loopback_ports.clone(),
                 networks: known.networks.clone(),
                 tasks: backends(&known.tasks, &local.serving),

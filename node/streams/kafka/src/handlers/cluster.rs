@@ -67,7 +67,7 @@ pub(crate) async fn metadata(
             ..MetadataTopic::default()
         });
     }
-    let cluster = context.broker.cluster(header.session.listener.as_deref());
+    let cluster = cluster_for(context, header);
     let live: BTreeSet<i32> = cluster.brokers.iter().map(|broker| broker.id).collect();
     let fenced: BTreeSet<i32> = cluster.fenced.iter().map(|broker| broker.id).collect();
     for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
@@ -89,6 +89,17 @@ pub(crate) async fn metadata(
         topics: topics.chain(failed).collect(),
         ..MetadataResponse::default()
     }
+}
+
+/// The brokers, with the addresses at which this client reaches them.
+fn cluster_for(context: &Context, header: &Header) -> crate::broker::Cluster {
+    let mut cluster = context.broker.cluster(header.session.listener.as_deref());
+    if let Some(tenant) = header.session.tenant() {
+        for broker in cluster.brokers.iter_mut().chain(&mut cluster.fenced) {
+            (broker.host, broker.port) = (tenant.host(broker.id), 9092);
+        }
+    }
+    cluster
 }
 
 /// Producers need the leaders of a topic, too.
@@ -186,7 +197,7 @@ pub(crate) async fn describe(
             ..DescribeClusterResponse::default()
         };
     }
-    let cluster = context.broker.cluster(header.session.listener.as_deref());
+    let cluster = cluster_for(context, header);
     let mut brokers = Vec::from_iter(cluster.brokers.into_iter().map(|broker| (broker, false)));
     if request.include_fenced_brokers {
         brokers.extend(cluster.fenced.into_iter().map(|broker| (broker, true)));
@@ -228,7 +239,7 @@ pub(crate) async fn find_coordinator(
         }
         _ => Ok(()),
     };
-    let cluster = context.broker.cluster(header.session.listener.as_deref());
+    let cluster = cluster_for(context, header);
     let find = |key: String| {
         let found = check(&key)
             .and(prepared)

@@ -111,7 +111,9 @@ async fn matching_topics(
     let names = names
         .filter(|name| header.caller.sees(Topic, name))
         .collect();
-    Ok(Pattern::new(pattern)?.select(names, String::as_str).await)
+    Ok(Pattern::new(pattern)?
+        .select(names, header.session.prefix(), String::as_str)
+        .await)
 }
 
 pub(crate) async fn describe(

@@ -22,11 +22,19 @@ impl Pattern {
         }
     }
 
-    /// The values whose names match. Other requests run in between.
-    pub(super) async fn select<T>(&self, values: Vec<T>, name: fn(&T) -> &str) -> Vec<T> {
+    /// The values whose names match after `prefix`. Other requests run in between.
+    pub(super) async fn select<T>(
+        &self,
+        values: Vec<T>,
+        prefix: &str,
+        name: fn(&T) -> &str,
+    ) -> Vec<T> {
         let mut selected = Vec::new();
         for value in values {
-            if self.0.is_match(name(&value)) {
+            if name(&value)
+                .strip_prefix(prefix)
+                .is_some_and(|name| self.0.is_match(name))
+            {
                 selected.push(value);
             }
             tokio::task::yield_now().await;

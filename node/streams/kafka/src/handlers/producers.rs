@@ -134,7 +134,9 @@ async fn select(
         None | Some("") => Ok(all),
         Some(text) => {
             let pattern = Pattern::new(text).map_err(|refusal| refusal.code)?;
-            Ok(pattern.select(all, |info| &info.id).await)
+            Ok(pattern
+                .select(all, header.session.prefix(), |info| &info.id)
+                .await)
         }
     }
 }

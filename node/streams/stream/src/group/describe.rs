@@ -76,7 +76,9 @@ impl Groups {
             let topics =
                 subscribed_topics(metadata.clone()).filter(|_| group.protocol_type == "consumer");
             for topic in topics.ok_or(ErrorCode::NonEmptyGroup)? {
-                all.insert(String::from_utf8_lossy(&topic).into_owned());
+                let topic = String::from_utf8_lossy(&topic).into_owned();
+                all.extend(builtin_prefix(name).map(|prefix| format!("{prefix}{topic}")));
+                all.insert(topic);
             }
         }
         Ok(all)
@@ -112,6 +114,13 @@ impl Groups {
             members: members.collect(),
         })
     }
+}
+
+/// `_stack.STACK.SERVICE.` for a group of a built-in service. Its classic members name their topics
+/// without that, because their metadata is passed on unchanged.
+fn builtin_prefix(group: &str) -> Option<&str> {
+    let (end, _) = group.match_indices('.').nth(2)?;
+    group.starts_with("_stack.").then(|| &group[..=end])
 }
 
 /// For tools that know only the classic protocol.

@@ -1,0 +1,120 @@
+//! Admits the connections that workers open for built-in services ([`tls::builtin`]).
+
+use crate::Handle;
+use access::AuthMode;
+use base::types::{Consistency, ServiceId, WorkerId};
+use fleet::Fleet;
+use identity::rights::{Kind, Role};
+use identity::{Grant, Peer, Subject};
+use rt::Stream;
+use service::Spec;
+pub use service::builtin::Builtin;
+use service::networks::may_reach;
+use std::sync::Arc;
+use tls::builtin::{ProxyRequest, Tenant};
+use tokio::io::AsyncWriteExt;
+
+impl Handle {
+    /// Responds to a proxy on the port of `protocol`. Returns none after a probe.
+    pub async fn admit_proxy(
+        &self,
+        stream: &mut Stream,
+        request: ProxyRequest,
+        protocol: Builtin,
+        is_container: bool,
+    ) -> Result<Option<Arc<Tenant>>, String> {
+        // Where workers need no certificate, a container could otherwise choose its own stack.
+        if is_container {
+            return Err("a container has claimed to be a proxy".to_owned());
+        }
+        // A manager without a quorum stays silent, so the proxy chooses another one.
+        self.confirm_rights(None)
+            .await
+            .map_err(|error| error.message)?;
+        let mut tenant = None;
+        if let ProxyRequest::Connect { service, peer } = request {
+            let find = || self.tenant(service, peer.as_deref(), protocol);
+            if find().is_none() {
+                // The service or the task may be new.
+                let reading = self.read_cluster(Consistency::Linearizable, None);
+                reading.await.map_err(|error| error.message)?;
+            }
+            let refusal = || format!("its worker has no task that may use service {service}");
+            tenant = Some(Arc::new(find().ok_or_else(refusal)?));
+        }
+        stream
+            .write_u8(0)
+            .await
+            .map_err(|error| error.to_string())?;
+        stream.flush().await.map_err(|error| error.to_string())?;
+        Ok(tenant)
+    }
+
+    /// Whether the service and the worker still exist. Checked with each request.
+    pub fn accepts_tenant(&self, tenant: &Tenant) -> bool {
+        let cluster = self.cluster();
+        let is_trusted = match tenant.peer.as_deref() {
+            Some(peer) => {
+                let worker = self.worker_of(peer);
+                worker.is_some_and(|id| cluster.fleet.worker_details.contains_key(&id))
+                    && !self.is_revoked(peer)
+            }
+            None => self.auth_mode() != AuthMode::Required,
+        };
+        is_trusted && builtin_spec(&cluster.fleet, tenant.service).is_some()
+    }
+
+    fn tenant(&self, service: ServiceId, peer: Option<&Peer>, protocol: Builtin) -> Option<Tenant> {
+        let cluster = self.cluster();
+        let spec = builtin_spec(&cluster.fleet, service)?;
+        if spec.builtin != Some(protocol) {
+            return None;
+        }
+        if let Some(peer) = peer
+            && !has_caller(&cluster.fleet, self.worker_of(peer)?, spec)
+        {
+            return None;
+        }
+        let kinds: &[Kind] = match protocol {
+            Builtin::Kafka => &[Kind::Topic, Kind::Group, Kind::Transaction],
+            Builtin::Etcd => &[Kind::Key],
+        };
+        let prefix = spec.builtin_prefix()?;
+        let tenant = Tenant {
+            service,
+            service_name: spec.name.clone(),
+            peer: peer.cloned().map(Box::new),
+            user: format!("stack.{}", spec.stack.as_ref()?),
+            grants: kinds
+                .iter()
+                .map(|kind| Grant::Scoped(Role::Operate, *kind, prefix.clone()))
+                .collect(),
+            prefix,
+        };
+        self.accepts_tenant(&tenant).then_some(tenant)
+    }
+
+    fn worker_of(&self, peer: &Peer) -> Option<WorkerId> {
+        let is_own = peer.identity.cluster == self.borrow_status().cluster_id;
+        match peer.identity.subject {
+            Subject::Worker(id) if is_own => Some(id),
+            _ => None,
+        }
+    }
+}
+
+fn builtin_spec(fleet: &Fleet, id: ServiceId) -> Option<&Spec> {
+    let service = fleet.view.services.get(&id)?;
+    let spec: &Spec = &service.current.spec;
+    (spec.builtin.is_some() && !service.removing).then_some(spec)
+}
+
+/// Only the worker knows which of its containers calls. But a stolen worker must get no more than
+/// its tasks have, as with secrets.
+fn has_caller(fleet: &Fleet, worker: WorkerId, builtin: &Spec) -> bool {
+    let networks = builtin.networks();
+    fleet.view.tasks.of_worker(worker).any(|task| {
+        let spec = fleet.specs.get(&(task.service, task.version));
+        !task.state.is_end() && spec.is_some_and(|spec| may_reach(&spec.networks(), &networks))
+    })
+}

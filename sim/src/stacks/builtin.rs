@@ -1,0 +1,306 @@
+//! Two stacks with the same Compose file use the same topic and keys through `x-builtin`.
+//!
+//! Their containers know only the names in that file, and have no credentials.
+//!
+//! - `builtin_shared`: a stack sees a name or a value that it has not written.
+//! - `builtin_lost`: an acknowledged key or record is missing.
+//! - `builtin_unreachable`: a container cannot use them after the faults.
+
+use crate::cluster::{Cluster, operator};
+use crate::run::ending::{Attempt, Ending, Workload, eventually};
+use crate::run::report::Report;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures::future::{LocalBoxFuture, join_all};
+use kafka::apis::{FETCH, METADATA, PRODUCE};
+use kafka::messages::cluster::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
+use kafka::messages::records::*;
+use kafka::wire::{Reader, Wire, Writer};
+use madsim::task::{JoinHandle, spawn_local};
+use madsim::time::{sleep, timeout};
+use rt::Stream;
+use scenarios::{Failure, failure};
+use serde_json::{Value, json};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use stream_log::records::{self, ProducerStamp, Record};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+const FILE: &str = "
+services:
+  app: {image: sim, entrypoint: [sim], command: [ok], depends_on: [kafka, etcd], scale: 2}
+  kafka: {image: apache/kafka, x-builtin: kafka}
+  etcd: {image: quay.io/coreos/etcd, x-builtin: etcd}
+";
+const TOPIC: &str = "orders";
+const TIMEOUT: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_millis(700);
+
+pub(crate) struct Builtins {
+    apps: Vec<Rc<App>>,
+    writers: Vec<JoinHandle<()>>,
+}
+
+struct App {
+    cluster: Cluster,
+    stack: &'static str,
+    /// Chooses the container, and makes values unique.
+    connections: Cell<usize>,
+    /// The acknowledged values.
+    keys: RefCell<BTreeSet<String>>,
+    records: RefCell<BTreeSet<String>>,
+}
+
+impl Builtins {
+    pub(crate) async fn start(cluster: &Cluster, done: &Arc<AtomicBool>) -> Self {
+        let mut apps = Vec::new();
+        // One name is a prefix of the other.
+        for stack in ["twin", "twin-b"] {
+            let applied = eventually(async || {
+                let file = format!("name: {stack}{FILE}").into_bytes();
+                match operator::run_with_input(cluster, "apply -f -", file).await {
+                    (0, _) => Ok(()),
+                    (_, output) => Err(failure!("cannot apply {stack}: {output}")),
+                }
+            });
+            if let Err(failure) = applied.await {
+                cluster.recorder.fail(failure);
+            }
+            apps.push(Rc::new(App {
+                cluster: cluster.clone(),
+                stack,
+                connections: Cell::default(),
+                keys: RefCell::default(),
+                records: RefCell::default(),
+            }));
+        }
+        let writers = apps
+            .iter()
+            .map(|app| spawn_local(Rc::clone(app).run(Arc::clone(done))))
+            .collect();
+        Builtins { apps, writers }
+    }
+}
+
+impl Workload for Builtins {
+    fn stop(&mut self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async { drop(join_all(self.writers.drain(..)).await) })
+    }
+
+    fn settle(&mut self) -> Attempt<'_> {
+        Box::pin(async {
+            for app in &self.apps {
+                let audited = timeout(4 * TIMEOUT, app.audit()).await;
+                audited.map_err(|_| "builtin_unreachable: no response")??;
+            }
+            Ok(())
+        })
+    }
+
+    fn judge(self: Box<Self>, _: &Ending<'_>, _: &mut Report) {}
+}
+
+impl App {
+    async fn run(self: Rc<Self>, done: Arc<AtomicBool>) {
+        while !done.load(Ordering::Relaxed) {
+            timeout(TIMEOUT, self.put()).await.ok();
+            timeout(TIMEOUT, self.produce()).await.ok();
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn audit(&self) -> Result<(), Failure> {
+        let unreachable = |what: &str| failure!("builtin_unreachable: {what} of {}", self.stack);
+        let keys = self.read_keys().await.ok_or_else(|| unreachable("etcd"))?;
+        let records = self
+            .read_records()
+            .await
+            .ok_or_else(|| unreachable("kafka"))?;
+        for (found, acknowledged) in [(keys, &self.keys), (records, &self.records)] {
+            let own = format!("{}:", self.stack);
+            if let Some(other) = found.iter().find(|value| !value.starts_with(&own)) {
+                self.cluster
+                    .recorder
+                    .fail(failure!("builtin_shared: {own} reads {other}"));
+            }
+            if let Some(lost) = acknowledged.borrow().difference(&found).next() {
+                return Err(failure!("builtin_lost: {lost}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn connect(&self, name: &str, port: u16) -> Option<Stream> {
+        let mut servers = self.cluster.traffic.servers();
+        servers
+            .retain(|server| server.program.assignment.spec.stack.as_deref() == Some(self.stack));
+        let turn = self.connections.replace(self.connections.get() + 1);
+        servers
+            .get(turn % servers.len().max(1))?
+            .connect(name, port)
+            .ok()
+    }
+
+    async fn put(&self) -> Option<()> {
+        let key = self.connections.get().to_string();
+        let value = format!("{}:{key}", self.stack);
+        let body = json!({ "key": STANDARD.encode(&key), "value": STANDARD.encode(&value) });
+        self.etcd("put", body).await?;
+        self.cluster
+            .recorder
+            .sometimes("a container wrote to the built-in etcd");
+        self.keys.borrow_mut().insert(format!("{value} at {key}"));
+        Some(())
+    }
+
+    /// Asks for all keys that there are.
+    async fn read_keys(&self) -> Option<BTreeSet<String>> {
+        let found = self
+            .etcd("range", json!({ "key": "AA==", "range_end": "AA==" }))
+            .await?;
+        let text = |value: &Value| String::from_utf8(STANDARD.decode(value.as_str()?).ok()?).ok();
+        let pairs = found["kvs"].as_array().into_iter().flatten();
+        pairs
+            .map(|pair| {
+                Some(format!(
+                    "{} at {}",
+                    text(&pair["value"])?,
+                    text(&pair["key"])?
+                ))
+            })
+            .collect()
+    }
+
+    async fn etcd(&self, verb: &str, body: Value) -> Option<Value> {
+        let (mut stream, body) = (self.connect("etcd", 2379)?, body.to_string());
+        let length = body.len();
+        let request = format!(
+            "POST /v3/kv/{verb} HTTP/1.0\r\nhost: etcd\r\ncontent-length: {length}\r\n\r\n{body}"
+        );
+        stream.write_all(request.as_bytes()).await.ok()?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.ok()?;
+        let body: Value = serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()?;
+        body["header"].is_object().then_some(body)
+    }
+
+    /// Creates the topic by its use, and follows the advertised address of its leader.
+    async fn connect_to_leader(&self) -> Option<Stream> {
+        let mut stream = self.connect("kafka", 9092)?;
+        let topic = MetadataRequestTopic {
+            name: Some(TOPIC.to_owned()),
+            ..Default::default()
+        };
+        let mut request = MetadataRequest {
+            topics: Some(vec![topic]),
+            ..Default::default()
+        };
+        call::<MetadataResponse>(&mut stream, METADATA, &request).await?;
+        request.topics = None;
+        let all: MetadataResponse = call(&mut stream, METADATA, &request).await?;
+        if all.topics.len() > 1 || all.topics.first()?.name.as_deref() != Some(TOPIC) {
+            self.cluster.recorder.fail(failure!(
+                "builtin_shared: {} sees {:?}",
+                self.stack,
+                all.topics
+            ));
+        }
+        let leader = all.topics.first()?.partitions.first()?.leader_id;
+        let broker = all.brokers.iter().find(|broker| broker.node_id == leader)?;
+        self.connect(&broker.host, u16::try_from(broker.port).ok()?)
+    }
+
+    async fn produce(&self) -> Option<()> {
+        let mut stream = self.connect_to_leader().await?;
+        let value = format!("{}:{}", self.stack, self.connections.get());
+        let record = Record {
+            timestamp: -1,
+            key: None,
+            value: Some(value.clone().into()),
+            headers: Vec::new(),
+        };
+        let records = Some(records::encode(&[record], ProducerStamp::NONE).into());
+        let topic = ProduceTopic {
+            name: TOPIC.to_owned(),
+            partition_data: vec![ProducePartition { index: 0, records }],
+            ..Default::default()
+        };
+        let request = ProduceRequest {
+            transactional_id: None,
+            acks: -1,
+            timeout_ms: 2_000,
+            topic_data: vec![topic],
+        };
+        let response: ProduceResponse = call(&mut stream, PRODUCE, &request).await?;
+        if response.responses.first()?.name == TOPIC {
+            self.cluster
+                .recorder
+                .sometimes("a container wrote to the built-in Kafka");
+            self.records.borrow_mut().insert(value);
+        }
+        Some(())
+    }
+
+    async fn read_records(&self) -> Option<BTreeSet<String>> {
+        let mut stream = self.connect_to_leader().await?;
+        let (mut values, mut fetch_offset) = (BTreeSet::new(), 0);
+        loop {
+            let partition = FetchPartition {
+                fetch_offset,
+                partition_max_bytes: 1 << 20,
+                ..Default::default()
+            };
+            let topic = FetchTopic {
+                topic: TOPIC.to_owned(),
+                partitions: vec![partition],
+                ..Default::default()
+            };
+            let request = FetchRequest {
+                topics: vec![topic],
+                ..Default::default()
+            };
+            let response: FetchResponse = call(&mut stream, FETCH, &request).await?;
+            let batches = response
+                .responses
+                .first()?
+                .partitions
+                .first()?
+                .records
+                .clone()
+                .unwrap_or_default();
+            if batches.is_empty() {
+                return Some(values);
+            }
+            for (header, batch) in stream_log::batch::split(&batches) {
+                fetch_offset = header.next_offset();
+                for (_, record) in records::decode(&Bytes::copy_from_slice(batch)).ok()? {
+                    values.insert(String::from_utf8_lossy(&record.value?).into_owned());
+                }
+            }
+        }
+    }
+}
+
+/// None also if the response has an error.
+async fn call<R: Wire>(stream: &mut Stream, key: i16, request: &impl Wire) -> Option<R> {
+    const VERSION: i16 = 7;
+    let mut out = Writer::new(VERSION, false);
+    Wire::write(&key, &mut out);
+    Wire::write(&VERSION, &mut out);
+    Wire::write(&0_i32, &mut out);
+    Wire::write(&"app".to_owned(), &mut out);
+    Wire::write(request, &mut out);
+    stream.write_u32(out.bytes.len() as u32).await.ok()?;
+    stream.write_all(&out.bytes).await.ok()?;
+    let mut bytes = vec![0_u8; stream.read_u32().await.ok()? as usize];
+    stream.read_exact(&mut bytes).await.ok()?;
+    let mut body = Reader::new(Bytes::from(bytes).slice(4..), VERSION, false);
+    <R as Wire>::read(&mut body)
+        .ok()
+        .filter(|response| response.error_code() == 0)
+}
