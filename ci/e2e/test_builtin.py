@@ -1,0 +1,74 @@
+"""Unconfigured Kafka and etcd clients in containers, through `x-builtin`."""
+
+from pathlib import Path
+
+import pytest
+
+from harness import registry
+
+COMPOSE = """
+name: %s
+services:
+  app:
+    image: clients
+    environment: {ETCDCTL_ENDPOINTS: 'etcd:2379'}
+    command: [etcdctl, watch, --prefix, watched/, --rev, '1']
+    depends_on: {kafka: {condition: service_healthy}, etcd: {condition: service_started}}
+    deploy: {placement: {constraints: [node.hostname == m1]}}
+  kafka: {image: apache/kafka, x-builtin: kafka, ports: ['9092:9092']}
+  etcd: {image: quay.io/coreos/etcd, x-builtin: etcd}
+networks: {default: {internal: true}}
+"""
+PRODUCE = "echo %s | timeout 30 kcat -b kafka:9092 -P -t orders"
+CONSUME = "timeout 40 kcat -b kafka:9092 -q -e -X auto.offset.reset=earliest -G billing orders"
+
+
+@pytest.fixture
+def shell_in(cluster):
+    """Runs a command in the application of the stack `red` or `blue`."""
+    layer = registry.Layer().copy("/usr/bin/etcdctl", "/usr/bin/kcat")
+    registry.push("library/clients:latest", layer, Env=["PATH=/usr/bin:/bin"])
+    for stack in "red", "blue":
+        cluster.apply(COMPOSE % stack)
+    return lambda stack, line, *expected: cluster.cli(f"service exec {stack}-app -- sh -c '{line}'", *expected)
+
+
+def test_stacks_with_the_same_names_share_nothing(cluster, shell_in):
+    for stack in "red", "blue":
+        shell_in(stack, f"etcdctl put color {stack} && {PRODUCE % stack}")
+    for stack in "red", "blue":
+        assert shell_in(stack, 'etcdctl get --prefix ""').split() == ["color", stack]
+        assert shell_in(stack, CONSUME).split() == [stack]
+        assert shell_in(stack, CONSUME).split() == [], "the group has committed its offset"
+        shell_in(stack, "kcat -b kafka:29092 -L", " 1 topics:")
+        shell_in(stack, "etcdctl lock mutex echo locked", "locked")
+    shell_in("red", "etcdctl member list", "http://1.red-etcd.seaworthy.internal:2379")
+    shell_in("red", "! nc -z -w 3 blue-etcd.seaworthy.internal 2379")
+
+    lease = shell_in("red", "etcdctl lease grant 600").split()[1]
+    for command in f"lease revoke {lease}", f"lease keep-alive --once {lease}", f"put a b --lease {lease}":
+        shell_in("blue", f"! etcdctl {command}", "lease not found")
+    shell_in("blue", 'etcdctl del --prefix ""')
+    cluster.cli("kv get _stack/red/etcd/color", "red")
+    cluster.cli("topic ls", "_stack.red.kafka.orders")
+
+    Path("compose.yaml").write_text((COMPOSE % "red").replace(", x-builtin: etcd", "").replace(
+        "quay.io/coreos/etcd", "etcd"))
+    assert "`x-builtin: etcd` would" in cluster["m1"].try_cli("apply --dry-run")[1]
+
+
+def test_clients_outlive_machines_and_the_ca(cluster, shell_in):
+    def write(value):
+        shell_in("red", f"etcdctl put watched/key {value}", "OK", 60)
+        shell_in("red", PRODUCE % value, "", 60)
+        cluster.cli("service logs red-app", value, 30)
+
+    # These have no keepalive, so only the proxy can tell them that their manager is gone.
+    shell_in("red", "for n in 1 2 3 4 5 6; do setsid etcdctl watch watched/key >/tmp/watch$n 2>&1 & done; sleep 3")
+    write("before")
+    cluster.cli("cluster rotate-keys")
+    write("rotated")
+    cluster["m2"].power_off()
+    write("without-m2")
+    shell_in("red", "grep -l without-m2 /tmp/watch* | wc -l", "6", 30)
+    assert set(shell_in("red", CONSUME, "without-m2", 60).split()) == {"before", "rotated", "without-m2"}
