@@ -569,6 +569,7 @@ fn state_text(service: &ServiceInfo) -> &'static str {
         _ if service.removing => "removing",
         _ if service.rebalancing => "rebalancing",
         _ if service.spec.schedule.is_some() => "scheduled",
+        _ if service.spec.builtin.is_some() => "built-in",
         _ if service.converged => "converged",
         Phase::Running | Phase::Paused | Phase::RollingBack => {
             phase(service.rollout.phase).unwrap_or("converging")
