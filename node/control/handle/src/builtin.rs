@@ -67,7 +67,9 @@ impl Handle {
     fn tenant(&self, service: ServiceId, peer: Option<&Peer>, protocol: Builtin) -> Option<Tenant> {
         let cluster = self.cluster();
         let spec = builtin_spec(&cluster.fleet, service)?;
-        if spec.builtin != Some(protocol) {
+        // TLS accepts the expired certificate of a worker, so that it can be renewed.
+        let is_expired = peer.is_some_and(|peer| !peer.is_current(self.clock().wall_ms()));
+        if spec.builtin != Some(protocol) || is_expired {
             return None;
         }
         if let Some(peer) = peer

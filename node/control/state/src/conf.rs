@@ -212,6 +212,10 @@ impl Batch<'_> {
             ));
         }
         self.set_member(update.id, Some(&update))?;
+        if known.etcd != update.etcd {
+            let index = self.applied.index;
+            self.change_cluster(|cluster| cluster.etcd_address_changed(index))?;
+        }
         Ok(NOTHING)
     }
 

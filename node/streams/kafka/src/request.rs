@@ -132,7 +132,8 @@ impl Header {
         if let Some(tenant) = self.session.tenant() {
             message.rename(false, &|name| name.insert_str(0, &tenant.prefix));
         }
-        let needed = memory_of(self.length, most - body.items_left);
+        let items = most - body.items_left;
+        let needed = memory_of(self.length + items * self.session.prefix().len(), items);
         self.request_memory.force(needed);
         Ok(message)
     }

@@ -43,6 +43,20 @@ impl ClusterState {
         self.end_command(index);
     }
 
+    /// Members are not part of this state, but workers get new endpoints only when it changes.
+    pub(crate) fn etcd_address_changed(&mut self, index: u64) {
+        if self
+            .fleet
+            .view
+            .services
+            .values()
+            .any(|service| service.current.spec.builtin.is_some())
+        {
+            self.mark_dirty(Key::Meta);
+            self.end_command(index);
+        }
+    }
+
     /// Changes access as a side effect of the entry `index`.
     pub(crate) fn change_access(&mut self, index: u64, change: impl FnOnce(&mut access::Access)) {
         change(&mut self.access);

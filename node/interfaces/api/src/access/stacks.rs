@@ -173,9 +173,10 @@ impl<'a> StackAccess<'a> {
         if spec.container.controls_host() {
             self.check_right(Right::HostCommands, spec)?;
         }
-        // An alias receives the whole stack's requests for that host name.
+        // An alias receives the whole stack's requests for that host name. A built-in service gets
+        // the data that the stack has left under its name.
         if let Some(stack) = &spec.stack
-            && !spec.container.aliases.is_empty()
+            && (!spec.container.aliases.is_empty() || spec.builtin.is_some())
         {
             self.check_role(
                 Role::Operate,
