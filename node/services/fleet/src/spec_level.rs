@@ -5,6 +5,7 @@ use serde::de::IgnoredAny;
 
 #[derive(Deserialize)]
 pub(crate) struct NewSpecFields {
+    builtin: Option<IgnoredAny>,
     #[serde(default)]
     container: NewContainerFields,
 }
@@ -17,6 +18,8 @@ struct NewContainerFields {
 
 impl NewSpecFields {
     pub(crate) fn are_used(&self) -> bool {
-        self.container.alias_checks.is_some() || self.container.dns.is_some()
+        self.builtin.is_some()
+            || self.container.alias_checks.is_some()
+            || self.container.dns.is_some()
     }
 }

@@ -45,7 +45,10 @@ pub struct Dns {
 impl Spec {
     /// The lowest feature level that has all fields in use.
     pub fn feature_level(&self) -> u32 {
-        if self.container.alias_checks.is_empty() && self.container.dns == Dns::default() {
+        if self.builtin.is_none()
+            && self.container.alias_checks.is_empty()
+            && self.container.dns == Dns::default()
+        {
             return 1;
         }
         base::feature_level::V0_2

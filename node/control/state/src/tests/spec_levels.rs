@@ -12,6 +12,7 @@ use base::feature_level::MAX;
 use base::records::JsonCommand;
 use serde_json::Value;
 use service::Spec;
+use service::builtin::Builtin;
 use std::collections::BTreeSet;
 
 /// A field or value as the test names it, and a change of a specification that uses it.
@@ -19,6 +20,13 @@ type Later = (&'static str, fn(&mut Spec));
 
 /// The fields and values that came after level 1.
 const LATER: &[Later] = &[
+    ("Spec.builtin", |spec| spec.builtin = Some(Builtin::Kafka)),
+    ("Builtin = \"kafka\"", |spec| {
+        spec.builtin = Some(Builtin::Kafka)
+    }),
+    ("Builtin = \"etcd\"", |spec| {
+        spec.builtin = Some(Builtin::Etcd)
+    }),
     ("Container.alias_checks", with_alias_check),
     ("RoutingCheck.port", with_alias_check),
     ("RoutingCheck.path", with_alias_check),
