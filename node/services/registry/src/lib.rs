@@ -283,7 +283,7 @@ fn with_causes(mut text: String, error: &dyn std::error::Error) -> String {
     }
     // What rustls makes of an HTTP response.
     if text.contains("InvalidContentType") {
-        text += &format!("; if the registry has no TLS, list it under plain_http in {SYSTEM_FILE}");
+        text += &format!(" (without TLS, list the registry under plain_http in {SYSTEM_FILE})");
     }
     text
 }
