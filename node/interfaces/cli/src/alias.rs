@@ -201,11 +201,6 @@ const FLAG_ANSWERS: &[(&[&str], &str, &str)] = &[
         "--detach",
         "leave it out: services always run in the background",
     ),
-    (
-        &["apply"],
-        "--build",
-        "build the image, push it to a registry, and name it in `image`",
-    ),
     (&[], "--manager", "--endpoints http://HOST:PORT"),
     (&[], "--format", "--output json, and jq to select fields"),
     (

@@ -8,7 +8,7 @@ use backup::fetched::FetchedBackup;
 use base::config::{Config, TokenText};
 use base::sync::lock;
 use client::remote::Remote;
-pub use compose::project::{Access, Entry};
+pub use compose::project::{Access, Build, Entry};
 use compose::project::{Files, Project};
 use rt::net::BoxFuture;
 use rt::storage::Storage;
@@ -44,6 +44,26 @@ pub struct Terminal {
 /// Opens the storage at a location, with the environment variables; creates it if the flag is set.
 pub type StorageOpener =
     Box<dyn Fn(&str, &BTreeMap<String, String>, bool) -> Result<Storage, String> + Send + Sync>;
+
+/// Gets an image from Docker, Podman or Buildah.
+pub type Builder = fn(LocalImage) -> BoxFuture<'static, Result<ImageArchive, Error>>;
+
+/// An image in the store of a builder.
+#[derive(Default)]
+pub struct LocalImage {
+    pub name: String,
+    /// None: it must exist already.
+    pub build: Option<Build>,
+    /// The values of the build's secrets, by id.
+    pub secrets: BTreeMap<String, Vec<u8>>,
+}
+
+/// A temporary file, as from `docker save`.
+pub struct ImageArchive {
+    pub path: std::path::PathBuf,
+    /// Dropping it deletes the file.
+    pub guard: Box<dyn Send + Sync>,
+}
 
 /// Runs the commands that need the operating system.
 pub type Host = Box<dyn Fn(HostCommand) -> BoxFuture<'static, Result<Exit, Error>> + Send + Sync>;
@@ -124,6 +144,7 @@ pub struct Context {
     pub(crate) raw_terminal: fn() -> io::Result<Terminal>,
     /// None: tags of images are submitted as they are.
     registries: Option<Images>,
+    pub(crate) builder: Builder,
     storage: StorageOpener,
     host: Host,
 }
@@ -167,6 +188,7 @@ impl Context {
             inspector: |_| Ok(Entry::Missing),
             raw_terminal: || Err(io::ErrorKind::Unsupported.into()),
             registries: None,
+            builder: |_| Box::pin(async { Err(no_host()) }),
             storage: Box::new(|_, _, _| Err("this program has no storage for backups".to_owned())),
             host: Box::new(|_| Box::pin(async { Err(no_host()) })),
         }
@@ -219,6 +241,11 @@ impl Context {
             files: Some(self),
             ..Project::default()
         }
+    }
+
+    pub fn with_builder(mut self, builder: Builder) -> Self {
+        self.builder = builder;
+        self
     }
 
     /// Sets the access to registries of images.

@@ -87,6 +87,24 @@ pub struct Stack {
     pub dependencies: Vec<Dependency>,
     /// Volumes that must exist already.
     pub external_volumes: Vec<String>,
+    /// By the name of the service. Its image is provisional until it is built.
+    pub builds: BTreeMap<String, Build>,
+}
+
+/// How the image of a service is built.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Build {
+    /// A directory or a URL.
+    pub context: String,
+    /// Options that Docker, Podman and Buildah share, each as one argument.
+    pub options: Vec<String>,
+    pub inline_dockerfile: Option<String>,
+    /// Ids for the Dockerfile, with their names in [`Stack::uploads`].
+    pub secrets: BTreeMap<String, String>,
+    /// None: that of the workers.
+    pub platform: Option<String>,
+    /// Whether the file also names an image, which is used if a registry has it.
+    pub may_pull: bool,
 }
 
 /// The value of a secret, a config or a mounted file.

@@ -190,6 +190,10 @@ impl<'a> Requirements<'a> {
         }
     }
 
+    pub(super) fn clear_constraints(&mut self) {
+        self.constraints = Ok(Vec::new());
+    }
+
     pub fn has_volumes(&self) -> bool {
         !self.volumes.is_empty()
     }

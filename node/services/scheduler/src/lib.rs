@@ -134,7 +134,7 @@ mod rollout;
 mod schedule;
 pub mod shutdown;
 mod slots;
-mod standby;
+pub mod standby;
 pub mod usage;
 mod volume_groups;
 

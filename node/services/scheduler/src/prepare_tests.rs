@@ -2,6 +2,7 @@
 
 use crate::model::Task;
 use crate::shutdown::tasks_left;
+use crate::standby::upload_at_risk;
 use crate::testing::{SimulatedCluster, spec, with_volume};
 use base::types::{ServiceId, WorkerId};
 use service::Spec;
@@ -191,4 +192,30 @@ fn a_shutdown_does_not_wait_for_tasks_that_cannot_move() {
         world.converge(5_000);
         assert_eq!(serving(&world), old);
     }
+}
+
+#[test]
+fn an_uploaded_image_keeps_three_copies_without_tasks_or_matching_workers() {
+    let mut world = running(6, spec("web", 0));
+    world.revise(SERVICE, |spec| {
+        spec.image = Some(format!("seaworthy.local/s/web@sha256:{}", "0".repeat(64)));
+        spec.placement.constraints = vec!["node.name == w5".to_owned()];
+    });
+    world.run(1_000);
+    let first = standbys(&world, 2);
+    assert_eq!((first.len(), first[0]), (3, WorkerId(5)));
+    world.cut(first[0], false);
+    world.run(35_000);
+    let second = standbys(&world, 2);
+    assert_eq!((second.len(), &second[..2]), (3, &first[1..]));
+
+    world.readiness = Some(Readiness::Failed("the disk is full".to_owned()));
+    for id in &second {
+        world.worker(*id).availability = Availability::Drain;
+    }
+    world.run(1_000);
+    assert!(upload_at_risk(&world.view, second[0]).is_some());
+    world.readiness = Some(Readiness::Ready);
+    world.run(1_000);
+    assert!(upload_at_risk(&world.view, second[0]).is_none());
 }

@@ -3,24 +3,31 @@
 //!
 //! The current image and that of the rollback target each get [`COPIES`] workers besides those that
 //! run them. A choice is kept for as long as it is valid, so an idle cluster writes nothing.
+//!
+//! An uploaded image exists nowhere else. So it has [`UPLOADED_COPIES`] whether or not it runs, if
+//! necessary on workers that may not run it.
 
 use super::filter::Requirements;
-use super::model::{ClusterView, LeaderContext, Preparation, PreparationKey, Service, Worker};
+use super::model::{
+    ClusterView, LeaderContext, Preparation, PreparationKey, Service, Status, Worker,
+};
 use super::usage::ClusterUsage;
 use base::types::WorkerId;
 use service::spec::Mode;
-use service::status::Readiness;
-use service::{Spec, State};
+use service::status::{Availability, Readiness};
+use service::{Spec, State, uploaded};
 use std::collections::BTreeSet;
 
 const COPIES: usize = 2;
-/// Includes workers whose pulls fail, so a registry outage does not involve the whole cluster.
-const ATTEMPTS_MAX: usize = 2 * COPIES;
+/// Includes the workers that run the image.
+const UPLOADED_COPIES: usize = 3;
+/// Further workers that are tried while pulls fail. A registry outage must not involve them all.
+const SUBSTITUTES_MAX: usize = 2;
 
 /// A reference and the name of its registry secret. Workers cache an image per secret.
 type Image<'a> = (&'a str, Option<&'a str>);
 
-/// The image of a template version, if it comes from a registry.
+/// The image of a template version, unless it is a path of the workers.
 pub(super) fn image_of(service: &Service, version: u64) -> Option<Image<'_>> {
     let spec = service.spec_of(version)?;
     let image = spec.image.as_deref()?;
@@ -47,6 +54,29 @@ pub(super) fn holders(
         .collect()
 }
 
+/// A service whose uploaded image still depends on the copy of the drained worker `leaving`.
+pub fn upload_at_risk(view: &ClusterView, leaving: WorkerId) -> Option<&Service> {
+    let stays = |id: &WorkerId| {
+        view.workers.get(id).is_some_and(|worker| {
+            worker.status == Status::Ready && worker.availability == Availability::Active
+        })
+    };
+    let mut services = view.services.values().filter(|service| view.runs(service));
+    services.find(|service| {
+        let versions = std::iter::once(&service.current).chain(service.rollback_target());
+        let mut images = versions.filter_map(|known| image_of(service, known.template_version));
+        let is_copying = service.preparations.iter().any(|known| {
+            known.readiness == Readiness::Pending && known.key.worker.iter().any(stays)
+        });
+        images.any(|image| {
+            uploaded::stack_of(image.0).is_some() && {
+                let holders = holders(view, service, image);
+                is_copying || holders.contains(&leaving) && !holders.iter().any(stays)
+            }
+        })
+    })
+}
+
 /// All standby copies that `service` should have now.
 pub(super) fn wanted(
     view: &ClusterView,
@@ -54,9 +84,6 @@ pub(super) fn wanted(
     service: &Service,
 ) -> Vec<PreparationKey> {
     let (mut keys, mut covered) = (Vec::new(), None);
-    if service.current.spec.mode == Mode::Global {
-        return keys;
-    }
     for known in std::iter::once(&service.current).chain(service.rollback_target()) {
         if let Some(image) = image_of(service, known.template_version)
             && covered.replace(image) != Some(image)
@@ -90,7 +117,18 @@ impl Copies<'_> {
         let tasks = view.tasks.of_service(service.id);
         let running = tasks.filter(|task| task.is_live() && has_image(task.version));
         let mut taken: BTreeSet<WorkerId> = running.filter_map(|task| task.worker).collect();
-        let need = Requirements::new(service.id, self.spec);
+        let is_uploaded = uploaded::stack_of(self.image.0).is_some();
+        let mut count = if self.spec.mode == Mode::Global {
+            0
+        } else {
+            COPIES
+        };
+        let to_run = Requirements::new(service.id, self.spec);
+        let mut need = to_run.clone();
+        if is_uploaded {
+            count = count.max(UPLOADED_COPIES.saturating_sub(taken.len()));
+            need.clear_constraints();
+        }
         let mut keys = Vec::new();
         let mut eligible: Vec<&Preparation> = Vec::new();
         for known in &service.preparations {
@@ -108,18 +146,18 @@ impl Copies<'_> {
         let ready = eligible
             .iter()
             .filter(|known| known.readiness == Readiness::Ready);
-        let ready = Vec::from_iter(ready.map(|known| known.key).take(COPIES));
-        if ready.len() == COPIES {
+        let ready = Vec::from_iter(ready.map(|known| known.key).take(count));
+        if ready.len() == count {
             return ready;
         }
         let working = eligible
             .iter()
             .filter(|known| known.readiness.error().is_none());
-        let missing = COPIES.saturating_sub(working.count());
-        let missing = missing.min(ATTEMPTS_MAX.saturating_sub(eligible.len()));
+        let missing = count.saturating_sub(working.count());
+        let missing = missing.min((count + SUBSTITUTES_MAX).saturating_sub(eligible.len()));
         let holders = holders(view, service, self.image);
         // An image that has never run may not exist.
-        if missing == 0 || holders.is_empty() {
+        if missing == 0 || holders.is_empty() && !is_uploaded {
             return keys;
         }
         let others = view
@@ -132,6 +170,7 @@ impl Copies<'_> {
         others.rotate_left(first as usize);
         others.sort_by_cached_key(|worker| {
             (
+                to_run.matches_constraints(worker).is_err(),
                 !self.has_room(context, worker),
                 !holders.contains(&worker.id),
             )

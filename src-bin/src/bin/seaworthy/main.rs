@@ -13,6 +13,7 @@
     reason = "only the program uses the operating system directly: runtime, files, environment"
 )]
 
+mod builder;
 mod crashes;
 mod data_mount;
 mod dev;
@@ -132,6 +133,7 @@ fn run(args: Vec<String>) -> io::Result<u8> {
     .with_terminal(terminal::raw)
     .printing_to_terminal(io::IsTerminal::is_terminal(&io::stdout()))
     .with_registries(Some(registry::images(None).map_err(io::Error::other)?))
+    .with_builder(builder::export)
     .with_storage(Box::new(open_storage))
     .with_host(Box::new(|command| Box::pin(host(command))));
     let is_site_drill = has_command(&args, &["site"]) && args.iter().any(|word| word == "drill");

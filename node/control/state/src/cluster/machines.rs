@@ -57,7 +57,14 @@ impl ClusterState {
             let is_exclusive = tasks.any(|task| task.is_single_writer() || task.needs_lease);
             return is_exclusive.then(|| reason.to_owned());
         }
-        tasks.next().map(|_| "its tasks to move".to_owned())
+        if tasks.next().is_some() {
+            return Some("its tasks to move".to_owned());
+        }
+        let service = scheduler::standby::upload_at_risk(&self.fleet.view, worker.id)?;
+        let name = &service.current.spec.name;
+        Some(format!(
+            "other workers to copy the image of {name}; see `service explain {name}`"
+        ))
     }
 
     pub(super) fn update_machine(

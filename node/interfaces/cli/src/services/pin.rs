@@ -175,6 +175,14 @@ async fn keep_digest(spec: &mut Spec, tag: &str, remote: &Remote) -> Result<bool
     Ok(true)
 }
 
+/// Whether a registry confirms that it has `image`.
+pub(crate) async fn exists(image: &str, context: &Context) -> bool {
+    match context.registries() {
+        Some(registries) => ask(image, None, registries, context).await.is_ok(),
+        None => false,
+    }
+}
+
 /// `tag` with its digest, or why the registry has not told it.
 async fn ask(
     tag: &str,

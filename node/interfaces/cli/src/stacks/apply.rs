@@ -10,6 +10,7 @@ use crate::services::{
     wait_until_converged, wait_until_removed,
 };
 use crate::stacks::args::ApplyStack;
+use crate::stacks::build::StackImages;
 use crate::stacks::{remove_service, secrets as stack_secrets, services_with_prefix, unchanged};
 use crate::{Context, Error, Exit, Output};
 use api_types::Call;
@@ -174,9 +175,17 @@ impl Run<'_> {
         self.check_origin()?;
         self.check_volumes(specs).await?;
         self.check_external(specs).await?;
-        let (pin, uploads) = (self.options.pin, &self.stack.uploads);
-        pin.pin_stack(specs, uploads, self.remote, self.context)
-            .await?;
+        let images = StackImages {
+            options: self.options,
+            stack: &self.stack,
+            existing: &self.existing,
+            remote: self.remote,
+            context: self.context,
+        };
+        Box::pin(images.resolve(specs)).await?;
+        if !self.stack.builds.is_empty() {
+            self.deadline = self.remote.clock.now().plus(self.options.wait_timeout);
+        }
         let secrets = stack_secrets::resolve(&self.stack, specs, self.remote).await?;
         let steps = self.plan(specs).await?;
         self.check(&secrets, &steps).await?;

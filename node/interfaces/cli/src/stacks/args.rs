@@ -30,6 +30,9 @@ pub struct ApplyStack {
     /// Show what would change, and change nothing
     #[arg(long, conflicts_with = "wait")]
     pub dry_run: bool,
+    /// Also build the services that have both `build` and `image`
+    #[arg(long)]
+    pub build: bool,
     /// Ignore unsupported keys and report them
     #[arg(long)]
     pub ignore_unsupported: bool,

@@ -2,6 +2,7 @@
 
 pub(crate) mod apply;
 pub mod args;
+mod build;
 mod secrets;
 
 use crate::services::{logs, of, task_table, visible_tasks, wait_until_removed};

@@ -225,26 +225,6 @@ fn ulimit(path: &str, node: &Node, report: &mut Report) -> Option<Ulimit> {
     })
 }
 
-/// The commands that build and push the image of `service`, whose key `build` is `node`.
-pub(super) fn build_advice(service: &str, node: &Node, report: &Report) -> String {
-    let text = |name: &str| field(node, name).and_then(Node::text);
-    let context = node.text().or(text("context")).unwrap_or(".");
-    let context = if context.contains("://") {
-        context.to_owned()
-    } else {
-        super::local::resolve(&super::local::rebased(context, node.line, report), report)
-    };
-    let image = format!("REGISTRY/{service}:1");
-    let mut options = String::new();
-    options.extend(text("dockerfile").map(|file| format!(" -f {context}/{file}")));
-    options.extend(text("target").map(|target| format!(" --target {target}")));
-    // Their values may be credentials.
-    options.extend(field(node, "args").map(|_| " --build-arg ..."));
-    format!(
-        "images are not built here: run `docker build -t {image}{options} {context} && docker push {image}`, and replace `build` by `image: {image}`"
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

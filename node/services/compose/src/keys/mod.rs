@@ -11,6 +11,7 @@
 //! file; `variables`; `container`; `networks`; `routes`; `dependencies`; `templates`. Before all of
 //! them, `load` makes one document of several files, and `outline` shortens it for a rehearsal.
 
+mod build;
 mod builtin;
 mod container;
 mod dependencies;

@@ -57,7 +57,7 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
         "do it in the command when it gets the stop signal",
     ),
     ("provider", "there are no providers here"),
-    ("pull_policy", "workers pull images: push it to a registry"),
+    ("pull_policy", "add `build`, or use `seaworthy image push`"),
     ("runtime", "the worker chooses the runtime"),
     ("use_api_socket", "remove this key"),
     ("userns_mode", "remove this key"),
@@ -106,13 +106,8 @@ pub(super) fn read(
             *to = variables::env_files(&format!("{}.{key}", reading.path), files, reading.report);
         }
     }
-    // Compose, too, builds only if it cannot pull the image.
-    let is_pulled = field(node, "image").and(field(node, "build")).is_some();
-    if is_pulled {
-        let what = "nothing is built, so a registry must have the images of these services";
-        reading.report.note_item(what, &name.name);
-    }
-    let is_read = |key: &Key| key.name != "deploy" && !(is_pulled && key.name == "build");
+    let has_build = field(node, "build").is_some();
+    let is_read = |key: &Key| key.name != "deploy" && !(has_build && key.name == "pull_policy");
     for (key, node) in fields.iter().filter(|(key, _)| is_read(key)) {
         reading.key(key, node);
     }
@@ -122,6 +117,13 @@ pub(super) fn read(
         deploy::read(&path, node, &mut reading.spec, reading.report);
     }
     volumes::inherit(
+        &reading.path,
+        node,
+        defined,
+        &mut reading.spec,
+        reading.report,
+    );
+    super::build::read(
         &reading.path,
         node,
         defined,
@@ -162,10 +164,7 @@ impl ServiceReader<'_, '_> {
             "entrypoint" => self.entrypoint = Some(value::command(&path, node, report)),
             "environment" => value::environment(&path, node, &mut spec.env, report),
             "env_file" | "label_file" => {} // Read before the keys that override them.
-            "build" => {
-                let why = container::build_advice(&spec.name, node, report);
-                report.unsupported(key.line, &path, &why);
-            }
+            "build" => {}                   // Read after `image`.
             "platform" => {
                 let platform = report.text(&path, node);
                 for (part, value) in ["os", "arch"].iter().zip(platform.split_terminator('/')) {

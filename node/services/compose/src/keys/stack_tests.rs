@@ -306,8 +306,8 @@ fn impossible_stacks_are_refused() {
         ("a: {image: a, container_name: 'x y'}", "not a host name"),
         ("a: {image: a, sysctls: [kernel.shmmax=1]}", "`net.`"),
         (
-            "a: {build: {context: b, target: c}}",
-            "docker build -t REGISTRY/my-shop-a:1 --target c My_Shop/b && docker push",
+            "a: {build: {context: b, privileged: true}}",
+            "build the image yourself",
         ),
     ] {
         let error = stack(&format!("services: {{{services}}}"), &[]).unwrap_err();

@@ -80,7 +80,8 @@ fn unify(node: &mut Node, keys: &[&str]) {
     node.value = match (keys, &node.value) {
         (
             ["environment" | "labels" | "annotations" | "sysctls" | "networks" | "depends_on"]
-            | ["deploy", "labels"],
+            | ["deploy", "labels"]
+            | ["build", "args" | "labels"],
             Value::List(items),
         ) => {
             // An item that is no text stays in its list.
@@ -101,6 +102,10 @@ fn unify(node: &mut Node, keys: &[&str]) {
                 }
             }
             Value::Map(fields)
+        }
+        (["build"], _) if node.text().is_some() => {
+            let (name, line) = ("context".to_owned(), node.line);
+            Value::Map(vec![(Key { name, line }, node.clone())])
         }
         (["extra_hosts"], Value::Map(fields)) => {
             let items = fields.iter().flat_map(|(key, node)| {

@@ -1,0 +1,172 @@
+//! Gives each service of a stack its final image: pinned at its registry, or built on this machine
+//! and uploaded. It all happens before `apply` changes a service, so a failed build changes none.
+
+use crate::context::LocalImage;
+use crate::services::pin::{self, Resolve};
+use crate::stacks::args::ApplyStack;
+use crate::workers::image::push_archive;
+use crate::{Context, Error};
+use api_types::Call;
+use api_types::operations::ListNodes;
+use api_types::services::ServiceInfo;
+use client::remote::Remote;
+use compose::project::{Build, Stack};
+use service::constraint::Constraint;
+use service::{Spec, uploaded};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Keeps a built image off workers of another architecture, also those that join later.
+const PLATFORM_RULE: &str = "node.platform == ";
+
+pub(super) struct StackImages<'a> {
+    pub(super) options: &'a ApplyStack,
+    pub(super) stack: &'a Stack,
+    pub(super) existing: &'a [ServiceInfo],
+    pub(super) remote: &'a Remote,
+    pub(super) context: &'a Context,
+}
+
+impl StackImages<'_> {
+    pub(super) async fn resolve(&self, specs: &mut [Spec]) -> Result<(), Error> {
+        let builds = self.choose_builds(specs).await;
+        let mut done: Vec<(Build, String)> = Vec::new();
+        for spec in specs.iter_mut() {
+            let Some(mut build) = builds.get(&spec.name).cloned() else {
+                continue;
+            };
+            if build.platform.is_none() {
+                let platform = self.platform(spec).await?;
+                let rule = format!("{PLATFORM_RULE}{platform}");
+                if !spec.placement.constraints.contains(&rule) {
+                    spec.placement.constraints.push(rule);
+                }
+                build.platform = Some(platform);
+            }
+            spec.container.registry_secret = None;
+            let same = done.iter().position(|(other, _)| *other == build);
+            let image = match same {
+                _ if self.options.dry_run => self.assumed_image(spec),
+                Some(same) => done[same].1.clone(),
+                None => self.build(&spec.name, &build).await?,
+            };
+            spec.image = Some(image.clone());
+            done.push((build, image));
+        }
+        let (flags, uploads) = (self.options.pin, &self.stack.uploads);
+        flags
+            .pin_stack(specs, uploads, self.remote, self.context)
+            .await
+    }
+
+    /// A dry run builds nothing.
+    fn assumed_image(&self, spec: &Spec) -> String {
+        let (stack, name) = (&self.stack.name, &spec.name);
+        self.context.note(&format!(
+            "note: {name} would be built; a dry run does not show changes of its image"
+        ));
+        let current = self.current(spec).and_then(|old| old.image.clone());
+        current.unwrap_or_else(|| format!("{}{stack}/{name}@sha256:{:064}", uploaded::PREFIX, 0))
+    }
+
+    /// By service. One that only names the image of another one shares its build.
+    async fn choose_builds(&self, specs: &[Spec]) -> BTreeMap<String, Build> {
+        let mut chosen = BTreeMap::new();
+        for spec in specs {
+            let Some(build) = self.stack.builds.get(&spec.name) else {
+                continue;
+            };
+            if build.may_pull && !self.options.build && self.is_pulled(spec).await {
+                let name = &spec.name;
+                self.context.note(&format!(
+                    "note: the image of {name} is pulled; to build it, use --build"
+                ));
+                continue;
+            }
+            for other in specs {
+                let shares =
+                    other.image == spec.image && !self.stack.builds.contains_key(&other.name);
+                if shares || other.name == spec.name {
+                    chosen.insert(other.name.clone(), build.clone());
+                }
+            }
+        }
+        chosen
+    }
+
+    /// A service keeps its source: an outage of the registry must not deploy the working directory.
+    async fn is_pulled(&self, spec: &Spec) -> bool {
+        if let Some(image) = self.current(spec).and_then(|old| old.image.as_deref()) {
+            return uploaded::stack_of(image).is_none();
+        }
+        self.options.pin.resolve_image == Resolve::Never
+            || spec.container.registry_secret.is_some()
+            || pin::exists(spec.image.as_deref().unwrap_or_default(), self.context).await
+    }
+
+    fn current(&self, spec: &Spec) -> Option<&Spec> {
+        let old = self.existing.iter().find(|old| old.name == spec.name);
+        old.map(|old| &old.spec)
+    }
+
+    /// The platform of the workers that may run `spec`. Among several, the one that it has now.
+    async fn platform(&self, spec: &Spec) -> Result<String, Error> {
+        let (answer, _) = self.remote.list(Call::<ListNodes>::new()).await?;
+        let rules = spec.placement.constraints.iter();
+        let rules = Vec::from_iter(rules.filter_map(|text| Constraint::parse(text).ok()));
+        let mut platforms = BTreeSet::new();
+        for node in &answer.nodes {
+            if let Some(worker) = node.worker.as_ref().filter(|worker| worker.containers)
+                && rules
+                    .iter()
+                    .all(|rule| rule.holds(&node.name, &worker.platform, &worker.labels))
+            {
+                platforms.insert(worker.platform.as_str());
+            }
+        }
+        let old = self
+            .current(spec)
+            .into_iter()
+            .flat_map(|old| &old.placement.constraints);
+        let mut old = old.filter_map(|rule| rule.strip_prefix(PLATFORM_RULE));
+        let kept = old.find(|platform| platforms.contains(platform));
+        let (name, platforms) = (&spec.name, Vec::from_iter(platforms));
+        match (kept, platforms.as_slice()) {
+            (Some(platform), _) | (None, &[platform]) => Ok(platform.to_owned()),
+            (None, []) => Err(Error::local(
+                format!("cannot build {name}: no worker with containers matches its constraints"),
+                "see: seaworthy node ls",
+            )),
+            (None, several) => Err(Error::usage(
+                format!(
+                    "cannot build {name}: its workers are {}",
+                    several.join(" and ")
+                ),
+                "choose one with the key `platform`",
+            )),
+        }
+    }
+
+    async fn build(&self, service: &str, build: &Build) -> Result<String, Error> {
+        let mut secrets = BTreeMap::new();
+        for (id, name) in &build.secrets {
+            let upload = self.stack.uploads.get(name).ok_or_else(|| {
+                let message = format!("cannot build {service}: its secret {name} is external");
+                Error::usage(message, "give it a `file` or an `environment`")
+            })?;
+            secrets.insert(id.clone(), upload.value.clone());
+        }
+        let stack = self.stack.name.as_str();
+        let name = service
+            .strip_prefix(&format!("{stack}-"))
+            .unwrap_or(service);
+        self.context.note(&format!("building {service}"));
+        let local = LocalImage {
+            name: format!("{}{stack}/{name}:latest", uploaded::PREFIX),
+            build: Some(build.clone()),
+            secrets,
+        };
+        let archive = (self.context.builder)(local).await?;
+        let pushed = push_archive(&archive.path, stack, name, self.remote, self.context).await?;
+        Ok(pushed.image)
+    }
+}
