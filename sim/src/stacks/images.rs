@@ -1,5 +1,6 @@
 //! Compares the managers' decisions with the images that the machines really have.
 
+use crate::cluster::Cluster;
 use crate::workers::images::Images;
 use base::types::TaskId;
 use scenarios::{Failure, failure};
@@ -11,6 +12,31 @@ use service::status::{Availability, Phase};
 use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 use workloads::stacks::is_own;
+
+/// Replaces some images of a Compose file by uploads, as `apply` does after a build.
+pub(super) fn upload(cluster: &Cluster, stack: &str, file: String) -> String {
+    // Simulated images have no layers that a backup could read.
+    let (plan, hosts) = (&cluster.plan, cluster.worker_names());
+    if plan.generated.backups || plan.generated.standby || plan.generated.api.is_some() {
+        return file;
+    }
+    // Fewer than in reality, so that three workers have something to copy.
+    let copies = if plan.changes_machines() { 3 } else { 1 };
+    let parts = file.split('"').map(|part| {
+        let Some(revision) = part.strip_prefix("sim:50-") else {
+            return part.to_owned();
+        };
+        let image = format!(
+            "{}{stack}/app@sha256:{revision:0>64}",
+            service::uploaded::PREFIX
+        );
+        for host in hosts.iter().take(copies) {
+            cluster.process_log.images.upload(host, &image);
+        }
+        image
+    });
+    Vec::from_iter(parts).join("\"")
+}
 
 /// Checks that a rollout stops no task before a machine has the new image.
 ///
@@ -112,9 +138,15 @@ pub(super) fn check_standbys(view: &ClusterView, images: &Images) -> Result<(), 
             let tasks =
                 Vec::from_iter(tasks.filter(|task| task.version == version.template_version));
             let has_run = tasks.iter().any(|task| task.running_since_ms.is_some());
-            let Some(image) = version.spec.image.as_ref().filter(|_| has_run) else {
+            let Some(image) = &version.spec.image else {
                 continue;
             };
+            if service::uploaded::stack_of(image).is_some() {
+                check_upload(view, image, images)?;
+                continue;
+            } else if !has_run {
+                continue;
+            }
             let live = tasks.iter().filter(|task| task.is_live());
             let hosts = BTreeSet::from_iter(live.filter_map(|task| task.worker));
             let need = Requirements::new(service.id, &version.spec);
@@ -133,6 +165,21 @@ pub(super) fn check_standbys(view: &ClusterView, images: &Images) -> Result<(), 
                 ));
             }
         }
+    }
+    Ok(())
+}
+
+/// An uploaded image needs three copies, wherever its service may run.
+fn check_upload(view: &ClusterView, image: &str, images: &Images) -> Result<(), Failure> {
+    let workers = view.workers.values();
+    let found = workers
+        .filter(|worker| images.has(&worker.name, image))
+        .count();
+    if found < view.workers.len().min(3) {
+        return Err(failure!(
+            Converged,
+            "too_few_copies: {found} workers have {image}"
+        ));
     }
     Ok(())
 }

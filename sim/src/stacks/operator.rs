@@ -61,7 +61,7 @@ enum Step {
     RestartWorker,
     Crash,
     Hang,
-    RegistryOutage,
+    FailPulls,
     Rotate,
     StaleWrite,
     RemoveVolume,
@@ -93,7 +93,7 @@ const OF_WORKERS: [(Step, u32); 12] = [
     (Step::RestartWorker, 1),
     (Step::Crash, 2),
     (Step::Hang, 1),
-    (Step::RegistryOutage, 2),
+    (Step::FailPulls, 2),
     (Step::Rotate, 2),
     (Step::StaleWrite, 1),
     (Step::RemoveVolume, 1),
@@ -274,9 +274,13 @@ impl Operator {
             Step::RestartWorker => drop(self.call(node::<RestartWorker>(worker)).await?),
             Step::Crash => crate::traffic::crash_task(cluster, name, self.rng()),
             Step::Hang => cluster.process_log.hang(name),
-            Step::RegistryOutage => {
+            Step::FailPulls => {
                 let span = Duration::from_millis(rng.random_range(200..2_000));
-                cluster.process_log.images.fail_for(span);
+                if rng.random() {
+                    cluster.process_log.images.fail_for(span);
+                } else {
+                    cluster.process_log.images.fill_disk_for(worker, span);
+                }
             }
             Step::Rotate => self.set_password().await?,
             Step::StaleWrite => self.write_stale(name, rng).await?,
@@ -311,7 +315,7 @@ impl Operator {
         }
         let mut failed = None;
         for stack in self.unapplied.take() {
-            let file = self.model().file(stack);
+            let file = super::images::upload(&self.cluster, stack, self.model().file(stack));
             Reporter::log(&self.cluster.recorder, HOST, &|| file.clone());
             let rolls_back = self
                 .model()

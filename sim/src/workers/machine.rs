@@ -143,6 +143,7 @@ impl Machine {
     /// A worker's process starts: returns its executor. `clock` is the machine's clock as that
     /// process sees it.
     pub fn start_worker(&self, clock: Clock) -> SimExecutor {
+        self.0.process_log.images.set_running(&self.0.host, true);
         let mut table = self.table();
         table.worker_starts += 1;
         table.uncollected_exits.clear();
@@ -184,6 +185,7 @@ impl Machine {
 
     /// The worker's process has exited: watchdogs kill the processes tied to it.
     pub fn worker_ended(&self) {
+        self.0.process_log.images.set_running(&self.0.host, false);
         let tied: Vec<u64> = {
             let table = self.table();
             let tied = table
@@ -237,6 +239,7 @@ impl Machine {
     }
 
     pub fn power_lost(&self) {
+        self.0.process_log.images.set_running(&self.0.host, false);
         if let Some(programs) = self.programs() {
             programs.power_lost();
         }
