@@ -105,6 +105,8 @@ pub struct Build {
     pub platform: Option<String>,
     /// Whether the file also names an image, which is used if a registry has it.
     pub may_pull: bool,
+    /// A key that is an error only if the image is not pulled.
+    pub unsupported: Option<String>,
 }
 
 /// The value of a secret, a config or a mounted file.

@@ -22,10 +22,15 @@ pub(crate) fn export(image: LocalImage) -> BoxFuture<'static, Result<ImageArchiv
             let message = format!("{builder} cannot {verb} {}: {error}", image.name);
             Error::local(message, "no service was changed; see its output above")
         };
-        if let Some(options) = &image.build {
-            build(builder, &image, options).map_err(|error| failed("build", error))?;
-        }
-        save(builder, &with_tag(&image.name)).map_err(|error| failed("export", error))
+        let Some(options) = &image.build else {
+            return save(builder, &with_tag(&image.name)).map_err(|error| failed("export", error));
+        };
+        // A concurrent build may move the tag `latest`, which only keeps the cache alive.
+        let own_tag = format!("{}:build-{}", image.name, std::process::id());
+        build(builder, &image, options, &own_tag).map_err(|error| failed("build", error))?;
+        let saved = save(builder, &own_tag);
+        Command::new(builder).arg("rmi").arg(own_tag).output().ok(); // A leftover tag is harmless.
+        saved.map_err(|error| failed("export", error))
     });
     Box::pin(async {
         exporting
@@ -74,10 +79,10 @@ fn choose(image: &LocalImage) -> Result<&'static str, Error> {
     })
 }
 
-fn build(builder: &str, image: &LocalImage, build: &Build) -> io::Result<()> {
+fn build(builder: &str, image: &LocalImage, build: &Build, own_tag: &str) -> io::Result<()> {
     let mut command = Command::new(builder);
     command
-        .args(["build", "--tag", image.name.as_str()])
+        .args(["build", "--tag", image.name.as_str(), "--tag", own_tag])
         .args(&build.options);
     command.args(
         build
@@ -87,7 +92,7 @@ fn build(builder: &str, image: &LocalImage, build: &Build) -> io::Result<()> {
     );
     if builder == "docker" {
         command.env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1");
-        // Any but the default builder would leave the previous image under the tag.
+        // Any but the default builder keeps the image to itself.
         command.args(std::env::var_os("BUILDX_BUILDER").map(|_| "--load"));
     } else {
         // Without the cache no layer is reused, and the OCI format drops HEALTHCHECK.

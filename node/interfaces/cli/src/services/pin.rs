@@ -175,11 +175,16 @@ async fn keep_digest(spec: &mut Spec, tag: &str, remote: &Remote) -> Result<bool
     Ok(true)
 }
 
-/// Whether a registry confirms that it has `image`.
-pub(crate) async fn exists(image: &str, context: &Context) -> bool {
-    match context.registries() {
-        Some(registries) => ask(image, None, registries, context).await.is_ok(),
-        None => false,
+/// Whether its registry offers `image` to this user. An error if it does not respond.
+pub(crate) async fn exists(image: &str, context: &Context) -> Result<bool, String> {
+    let Some(registries) = context.registries() else {
+        return Ok(false);
+    };
+    let asking = logged_in(registries, None, context)?.manifest(image);
+    match context.env.clock.timeout(REGISTRY_TIMEOUT, asking).await {
+        Ok(Err(images::Error::Unreachable(why))) => Err(why),
+        Ok(answer) => Ok(answer.is_ok()),
+        Err(_) => Err(format!("the registry of {image} does not respond")),
     }
 }
 

@@ -28,7 +28,7 @@ pub(super) struct StackImages<'a> {
 
 impl StackImages<'_> {
     pub(super) async fn resolve(&self, specs: &mut [Spec]) -> Result<(), Error> {
-        let builds = self.choose_builds(specs).await;
+        let builds = self.choose_builds(specs).await?;
         let mut done: Vec<(Build, String)> = Vec::new();
         for spec in specs.iter_mut() {
             let Some(mut build) = builds.get(&spec.name).cloned() else {
@@ -69,18 +69,26 @@ impl StackImages<'_> {
     }
 
     /// By service. One that only names the image of another one shares its build.
-    async fn choose_builds(&self, specs: &[Spec]) -> BTreeMap<String, Build> {
+    async fn choose_builds(&self, specs: &[Spec]) -> Result<BTreeMap<String, Build>, Error> {
         let mut chosen = BTreeMap::new();
         for spec in specs {
             let Some(build) = self.stack.builds.get(&spec.name) else {
                 continue;
             };
-            if build.may_pull && !self.options.build && self.is_pulled(spec).await {
+            if build.may_pull && !self.options.build && self.is_pulled(spec).await? {
                 let name = &spec.name;
                 self.context.note(&format!(
                     "note: the image of {name} is pulled; to build it, use --build"
                 ));
                 continue;
+            }
+            if let Some(key) = build
+                .unsupported
+                .as_ref()
+                .filter(|_| !self.options.ignore_unsupported)
+            {
+                let hint = "build the image yourself, and use `seaworthy image push`";
+                return Err(Error::usage(format!("{key} is not supported"), hint));
             }
             for other in specs {
                 let shares =
@@ -90,17 +98,26 @@ impl StackImages<'_> {
                 }
             }
         }
-        chosen
+        Ok(chosen)
     }
 
     /// A service keeps its source: an outage of the registry must not deploy the working directory.
-    async fn is_pulled(&self, spec: &Spec) -> bool {
-        if let Some(image) = self.current(spec).and_then(|old| old.image.as_deref()) {
-            return uploaded::stack_of(image).is_none();
+    async fn is_pulled(&self, spec: &Spec) -> Result<bool, Error> {
+        let image = spec.image.as_deref().unwrap_or_default();
+        let old = self.current(spec).and_then(|old| old.image.as_deref());
+        if old.and_then(uploaded::stack_of).is_some() {
+            return Ok(false);
         }
-        self.options.pin.resolve_image == Resolve::Never
+        if old.map(repository) == Some(repository(image))
+            || self.options.pin.resolve_image == Resolve::Never
             || spec.container.registry_secret.is_some()
-            || pin::exists(spec.image.as_deref().unwrap_or_default(), self.context).await
+        {
+            return Ok(true);
+        }
+        pin::exists(image, self.context).await.map_err(|why| {
+            let message = format!("cannot tell whether to pull or build {}: {why}", spec.name);
+            Error::local(message, "use --build, or --resolve-image never to pull it")
+        })
     }
 
     fn current(&self, spec: &Spec) -> Option<&Spec> {
@@ -161,7 +178,7 @@ impl StackImages<'_> {
             .unwrap_or(service);
         self.context.note(&format!("building {service}"));
         let local = LocalImage {
-            name: format!("{}{stack}/{name}:latest", uploaded::PREFIX),
+            name: format!("{}{stack}/{name}", uploaded::PREFIX),
             build: Some(build.clone()),
             secrets,
         };
@@ -169,4 +186,11 @@ impl StackImages<'_> {
         let pushed = push_archive(&archive.path, stack, name, self.remote, self.context).await?;
         Ok(pushed.image)
     }
+}
+
+/// `image` without its tag and digest.
+fn repository(image: &str) -> &str {
+    let image = uploaded::repository(image);
+    let split = image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
+    split.map_or(image, |(name, _)| name)
 }

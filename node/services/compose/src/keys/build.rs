@@ -45,7 +45,7 @@ pub(super) fn read(
             } else if !option(&key.name, &path, node, &mut build, report) {
                 let why = "build the image yourself, and use `seaworthy image push`";
                 if may_pull {
-                    report.note(key.line, &path, &format!("ignored: if you need it, {why}"));
+                    build.unsupported = Some(path);
                 } else {
                     report.unsupported(key.line, &path, why);
                 }
