@@ -268,7 +268,7 @@ pub enum Schedule {
     /// Run the scheduled backup now, and wait for it; exit code 7 if it fails
     Run,
     /// Remove the schedule and the warnings about failed backups; stored backups stay
-    #[command(visible_alias = "remove")]
+    #[command(visible_aliases = ["remove", "delete"])]
     Rm,
 }
 
