@@ -15,9 +15,26 @@ use tracing_subscriber::{EnvFilter, Layer, fmt};
 const QUIET: &str = "fjall=warn,lsm_tree=warn";
 
 /// The crates of the node that write log messages. In a filter, `node` stands for all of them.
-const NODE_CRATES: [&str; 16] = [
-    "api", "bridge", "broker", "control", "etcd", "handle", "host", "kafka", "manager", "proxy",
-    "restore", "rt", "secrets", "site", "tls", "worker",
+const NODE_CRATES: [&str; 19] = [
+    "api",
+    "backup_schedule",
+    "bridge",
+    "broker",
+    "control",
+    "etcd",
+    "handle",
+    "host",
+    "kafka",
+    "manager",
+    "proxy",
+    "registry",
+    "restore",
+    "rt",
+    "secrets",
+    "site",
+    "telemetry",
+    "tls",
+    "worker",
 ];
 
 /// Starts logging. Call it once per process. `recent` gets no debug messages: those of libraries
@@ -84,7 +101,7 @@ mod tests {
     fn node_in_a_filter_stands_for_its_crates() {
         let text = for_crates("info,node=debug,worker=trace");
         assert!(
-            text.starts_with("api=debug,bridge=debug,broker=debug,"),
+            text.starts_with("api=debug,backup_schedule=debug,"),
             "{text}"
         );
         assert!(text.ends_with("worker=debug,"), "{text}");
@@ -110,7 +127,12 @@ mod tests {
         {
             let manifest = std::fs::read_to_string(path.join("Cargo.toml")).unwrap_or_default();
             if manifest.contains("\ntracing.workspace") {
-                logging.push(path.file_name().unwrap().to_string_lossy().into_owned());
+                logging.push(
+                    path.file_name()
+                        .unwrap()
+                        .to_string_lossy()
+                        .replace('-', "_"),
+                );
             }
         }
         logging.sort();
