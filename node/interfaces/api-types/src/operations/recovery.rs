@@ -18,7 +18,7 @@ macro_rules! recovery_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
         Write, Admin, [], [Conflict];
     /// Removes the backup schedule, and forgets failed backups. Stored backups stay.
     RemoveBackupSchedule: DELETE "/v1/backup/schedule" -> Json<WriteHeader>,
-        Write, Admin, [], [Conflict];
+        Write, Admin + AllRights, [], [Conflict];
     /// For other managers: checks that this one can use the storage of a schedule.
     CheckBackupStorage: POST "/v1/backup/storage" (Json<StorageCheckRequest>) -> Json<StorageChecked>,
         Read, Admin + AllRights, [], [Conflict];
