@@ -2,7 +2,8 @@
 //!
 //! Reading order: [`site`], the role of a cluster in a pair; [`site_topics`], the topics that both
 //! share; [`repair`], the automatic replacement of managers; [`backup`], the recovery key and the
-//! origin of a restored cluster; [`machine`], changes of roles; [`backup_schedule`], when backups run and how they ended.
+//! origin of a restored cluster; [`machine`], changes of roles; [`backup_schedule`], when backups
+//! run and how they ended.
 //!
 //! Not here: the commands that change them (`state::cluster`).
 

@@ -5,7 +5,8 @@
 //! numbered, and the changes that span subjects are composed: those of a site, and a restore.
 //!
 //! Reading order: [`ClusterState`], here; `command`; `apply`; `events` with [`audit`]; `records`;
-//! `backup`, `backup_schedule`; `repair`; `machines`; `site`, with `site_change`, `site_topics` and `follower`.
+//! `backup`, `backup_schedule`; `repair`; `machines`; `site`, with `site_change`, `site_topics` and
+//! `follower`.
 
 mod apply;
 pub mod audit;
