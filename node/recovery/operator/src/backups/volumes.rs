@@ -82,7 +82,7 @@ pub(super) async fn store(
                 .any(|spec| command_for(spec, &volumes[*at]).is_some())
         });
         let copying = Box::pin(async {
-            // All commands come before the snapshot, because each may write to any of these volumes.
+            // All commands come before the snapshot: each may write to any of these volumes.
             let mut prepared = Vec::new();
             for &at in &group {
                 let preparing = async {
