@@ -48,7 +48,7 @@ pub struct Agent {
     token: Option<JoinToken>,
     /// Whether this agent has started the manager of the current promotion.
     has_started_manager: bool,
-    /// The endpoints and the CA that the CLI context was last given.
+    /// The endpoints and the CA that the CLI context and the worker were last given.
     context: (Vec<String>, String),
 }
 
@@ -328,7 +328,13 @@ impl Agent {
         let context = (record.endpoints(), record.authority.clone());
         if context != self.context {
             host.update_context(record, false).await;
-            self.context = context;
+            let path = record
+                .node_dir(TokenRole::Worker)
+                .join(worker::disk::FALLBACKS);
+            // A full disk must not hold back a retirement, which frees space.
+            if record::write(&path, &serde_json::json!(context.0).to_string()).is_ok() {
+                self.context = context;
+            }
         }
         Ok(())
     }

@@ -171,6 +171,11 @@ impl<'a> Setup<'a> {
         let login = Login::with_token(&invitation.worker);
         let remote = self.connect(Vec::from_iter(join.manager.clone()), &login);
         check_same_cluster(record, &invitation, &remote).await?;
+        // All the managers that it knows may have been replaced while it was off.
+        if let Ok(members) = membership::members(&remote).await {
+            *record = record.clone().with_managers(members);
+            manager_config::update(record)?;
+        }
         let may_manage = invitation.manager.is_some() && !join.worker_only;
         let joins_again = record.is_removed || {
             let mut agent = Agent::new(self.env.clone(), self.tasks.clone(), &record.dir);

@@ -44,6 +44,8 @@ const NAME: &str = "worker.state";
 const DAMAGED: &str = "worker.state.damaged";
 /// The list of managers: a JSON array of addresses.
 const MANAGERS: &str = "managers.json";
+/// The same from the agent of the machine, which alone writes it.
+pub const FALLBACKS: &str = "fallback-managers.json";
 /// The tasks behind published ports, as JSON.
 const ENDPOINTS: &str = "endpoints.json";
 /// The counts of error budgets, as JSON.
@@ -227,6 +229,11 @@ impl Disk {
                 result => result,
             }
         })
+    }
+
+    /// Empty on a worker without an agent.
+    pub(crate) async fn fallback_managers(&self) -> Vec<String> {
+        serde_json::from_slice(&self.read(FALLBACKS).await).unwrap_or_default()
     }
 
     /// The saved list of managers; empty if it cannot be read.

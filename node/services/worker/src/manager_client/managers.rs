@@ -7,6 +7,8 @@ pub(crate) struct Managers {
     named: Vec<String>,
     /// From the cluster.
     cluster_list: Vec<String>,
+    /// From the machine's agent.
+    pub(crate) fallbacks: Vec<String>,
 }
 
 impl Managers {
@@ -15,6 +17,7 @@ impl Managers {
         Managers {
             named,
             cluster_list,
+            fallbacks: Vec::new(),
         }
     }
 
@@ -30,12 +33,21 @@ impl Managers {
     /// All managers without duplicates: the cluster's list, then the configuration.
     fn all(&self) -> Vec<&String> {
         let mut all: Vec<&String> = Vec::new();
-        for address in self.cluster_list.iter().chain(&self.named) {
+        for address in self
+            .cluster_list
+            .iter()
+            .chain(&self.named)
+            .chain(&self.fallbacks)
+        {
             if !all.contains(&address) {
                 all.push(address);
             }
         }
         all
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.all().len()
     }
 
     /// The manager for attempt number `turn`, round robin.
@@ -60,5 +72,7 @@ mod tests {
         assert!(!managers.update(&[]), "an empty list is ignored");
         let tried: Vec<String> = (0..4).map(|turn| managers.at(turn)).collect();
         assert_eq!(tried, ["c:1", "a:1", "b:1", "c:1"]);
+        managers.fallbacks = vec![word("a:1"), word("d:1")];
+        assert_eq!((managers.count(), managers.at(3)), (4, word("d:1")));
     }
 }

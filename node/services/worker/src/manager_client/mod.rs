@@ -182,6 +182,7 @@ impl ManagerClient {
         let mut calls = self.channel(turn);
         let (mut polls, mut endpoints) = (self.channel(turn), self.channel(turn));
         let mut logged = BTreeSet::new();
+        let mut failures: usize = 0;
         loop {
             let failure = self
                 .run_registration(&mut calls, &mut polls, &mut endpoints)
@@ -199,6 +200,7 @@ impl ManagerClient {
             };
             if std::mem::take(&mut calls.is_registered) {
                 logged.clear();
+                failures = 0;
             }
             if logged.len() < REASONS_MAX && logged.insert(reason.clone()) {
                 // Log each reason once until the next registration, because every retry fails with
@@ -215,6 +217,14 @@ impl ManagerClient {
                 return;
             }
             calls.disconnect(moves_on);
+            failures += 1;
+            let known = lock(&self.managers).count();
+            if failures > known {
+                // All of them may have been replaced since the last response to a poll.
+                let fallbacks = self.disk.fallback_managers().await;
+                lock(&self.managers).fallbacks = fallbacks;
+                failures = 0;
+            }
             for _ in 0..pauses {
                 self.pause(&mut calls).await;
             }
