@@ -244,6 +244,7 @@ impl Context {
             assignments_version,
             lease_ms,
             heartbeat_interval_ms: (!is_usual).then_some(heartbeat_interval_ms),
+            managers: manager_addresses(&self.status.borrow()),
         }
     }
 

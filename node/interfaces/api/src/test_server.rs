@@ -466,6 +466,7 @@ fn worker_reply(call: &worker_protocol::Call) -> worker_protocol::Reply {
             assignments_version: 4,
             lease_ms: 0,
             heartbeat_interval_ms: None,
+            managers: Vec::new(),
         },
         worker_protocol::Call::Report(reports) => worker_protocol::Reply::Acknowledged {
             incarnation: reports.incarnation,

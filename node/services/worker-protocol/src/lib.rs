@@ -182,6 +182,9 @@ pub enum Reply {
         /// needs more of them. None: the worker's default.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         heartbeat_interval_ms: Option<u64>,
+        /// HTTP addresses of all managers. A long poll may outlast those that the worker knows.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        managers: Vec<String>,
     },
     /// The reports were applied.
     Acknowledged {

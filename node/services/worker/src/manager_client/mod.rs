@@ -391,6 +391,7 @@ impl ManagerClient {
                 assignments_version,
                 lease_ms,
                 heartbeat_interval_ms,
+                managers,
             } => {
                 registered.announce_version(assignments_version);
                 self.last_heartbeat.send_replace(self.clock.now());
@@ -402,7 +403,11 @@ impl ManagerClient {
                     lease_ms,
                     heartbeat_interval_ms,
                 };
-                self.send_input(answered).await
+                self.send_input(answered).await?;
+                // A stalled disk must not delay the next heartbeat. The write stays queued.
+                let (limit, learning) = (self.knobs.worker_retry_min, self.learn(&managers));
+                self.clock.timeout(limit, learning).await.ok();
+                Ok(())
             }
             other => Err(unexpected(&other)),
         }

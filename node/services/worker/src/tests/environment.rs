@@ -129,6 +129,7 @@ impl Script {
                     assignments_version,
                     lease_ms: self.lease_ms,
                     heartbeat_interval_ms: self.heartbeat_interval_ms,
+                    managers: Vec::new(),
                 })
             }
             Call::Report(batch) => {
