@@ -33,6 +33,7 @@ pub(crate) struct HostState {
     pub(crate) is_founder: bool,
     /// Whether the start of a manager here fails the run.
     pub(crate) is_worker_only: bool,
+    pub(crate) has_new_disk: bool,
     /// That of its CLI context.
     pub(crate) api_key: Option<String>,
     pub(super) power_losses: u64,

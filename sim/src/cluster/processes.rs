@@ -230,6 +230,7 @@ impl Cluster {
     pub(crate) fn replace_disk(&self, host: &str) {
         self.recorder.log(host, Level::Story, "gets an EMPTY disk");
         simdisk::disk(host).wipe();
+        self.hosts.with(host, |state| state.has_new_disk = true);
         self.process_log.images.wipe(host);
         locked(&self.disabled).remove(&ProcessName::worker(host));
     }

@@ -346,7 +346,9 @@ pub fn resolve_worker_names(
 fn split_force_removed(cluster: &Cluster, state: &ClusterState) -> (Vec<String>, Vec<String>) {
     cluster.worker_names().into_iter().partition(|name| {
         let mut removed = state.fleet.view.removed.values();
+        // A machine with a new disk takes the name of its predecessor.
         removed.any(|worker| worker.by_force && worker.name == *name)
+            && !cluster.hosts.with(name, |host| host.has_new_disk)
     })
 }
 

@@ -114,7 +114,9 @@ pub(crate) fn check_reports(old: &ClusterState, new: &ClusterState) -> Result<()
                 .tasks
                 .get(&task.id)
                 .is_none_or(|old| old.state != task.state);
-        let Some(worker) = task.worker.filter(|_| is_reported) else {
+        // The removal of a worker ends its tasks without a report.
+        let member = task.worker.filter(|id| view.workers.contains_key(id));
+        let Some(worker) = member.filter(|_| is_reported) else {
             continue;
         };
         let host = view.worker_name(worker);
