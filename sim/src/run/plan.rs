@@ -171,6 +171,9 @@ impl Plan {
         let mut drawn = Plan::draw(scenario, seed, &mut rng);
         if planted_bug.is_none() {
             crate::access::apply_override(&mut drawn);
+        } else {
+            // Bugs are planted on the first machines, which must stay.
+            drawn.machine_operations.clear();
         }
         let added = planted_bug.and_then(PlantedBug::expectation);
         drawn.scenario.expect.extend(added);
