@@ -29,7 +29,7 @@ page.on("pageerror", (error) => check(false, `script error: ${error.message}`));
 // The browser also logs each refused request, as at the login, or for the log of a removed task.
 page.on("console", (message) => {
   const isRefusal = /status of 40[34]/.test(message.text()) && message.location().url.includes("/v1/");
-  if (message.type() === "error" && !isRefusal) check(false, `console: ${message.text()}`);
+  if (message.type() === "error" && !isRefusal) check(false, `console: ${message.text()} ${message.location().url}`);
 });
 page.on("request", (request) => {
   const isOwn = [url, secureUrl].some((own) => request.url().startsWith(own));
@@ -379,5 +379,5 @@ await page.getByRole("dialog").getByText("operate").waitFor();
 check(await confirmButton("Stop").isDisabled(), "a reader cannot stop a service, and learns why");
 
 await browser.close();
-console.log(problems.length ? `web: ${problems.length} problems` : "web: everything works");
+console.log(problems.length ? `web: FAILED:\n${problems.join("\n")}` : "web: everything works");
 process.exit(problems.length ? 1 : 0);

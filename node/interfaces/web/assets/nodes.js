@@ -25,7 +25,7 @@ function resources({ worker }) {
 /** A column with the share of a machine's resource that is in use. */
 const meter = (name, percentOf) => ({
   name,
-  width: "7.5rem",
+  width: "9rem",
   wide: true,
   cell({ usage }) {
     if (!usage?.latest) return "";
