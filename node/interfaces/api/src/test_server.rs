@@ -5,12 +5,14 @@
     reason = "only tests use it"
 )]
 
+mod workers;
+
 pub use crate::topics::test_broker::FakeBroker;
 use crate::{Options, serve};
 use base::config::Limits;
 use base::error::{Code, Error, Refusal};
 use base::records::EntryContext;
-use base::types::{ClusterId, Epoch, Index, NodeId, Revision, Term, WorkerId};
+use base::types::{Index, NodeId, Revision, Term};
 use bytes::Bytes;
 use handle::publisher::Publisher;
 use state::{ClusterState, MemberChange};
@@ -414,7 +416,7 @@ async fn run(
             }
             Request::Repair(request) => request.fail(Error::new(Code::Conflict, "no store")),
             Request::Dispatch { call, reply, .. } => {
-                reply.send(Ok(worker_reply(&call))).ok();
+                reply.send(Ok(workers::worker_reply(&call))).ok();
             }
             Request::Snapshot { reply } => {
                 let done = SnapshotInfo {
@@ -444,46 +446,6 @@ fn in_range(key: &Bytes, start: &Bytes, end: &Bytes) -> bool {
         [] => key == start,
         [0] => key >= start,
         _ => key >= start && key < end,
-    }
-}
-
-/// A well-formed response to a worker.
-fn worker_reply(call: &worker_protocol::Call) -> worker_protocol::Reply {
-    match call {
-        worker_protocol::Call::Register(call) => worker_protocol::Reply::Registered {
-            cluster: ClusterId(7),
-            worker: WorkerId(1),
-            epoch: Epoch(call.worker_state.epoch.0 + 1),
-            managers: vec!["n1.invalid:8000".to_owned()],
-            certificate: None,
-            adopted_from: Vec::new(),
-        },
-        worker_protocol::Call::Heartbeat(worker_protocol::HeartbeatCall {
-            number, epoch, ..
-        }) => worker_protocol::Reply::Heartbeat {
-            number: *number,
-            epoch: *epoch,
-            assignments_version: 4,
-            lease_ms: 0,
-            heartbeat_interval_ms: None,
-            managers: Vec::new(),
-        },
-        worker_protocol::Call::Report(reports) => worker_protocol::Reply::Acknowledged {
-            incarnation: reports.incarnation,
-            number: reports.reports.last().map_or(0, |report| report.number),
-        },
-        worker_protocol::Call::Probe { .. } => worker_protocol::Reply::Probed { is_reached: true },
-        worker_protocol::Call::LastContacts => worker_protocol::Reply::LastContacts {
-            workers: vec![worker_protocol::LastContact {
-                worker: WorkerId(1),
-                ago_ms: 4_200,
-                suspected: true,
-                authority: 0,
-            }],
-        },
-        worker_protocol::Call::LastSeen { .. } => worker_protocol::Reply::RegistrationEnded {
-            reason: "no worker has contacted this node".to_owned(),
-        },
     }
 }
 

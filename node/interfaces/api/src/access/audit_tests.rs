@@ -43,7 +43,10 @@ async fn every_administrative_change_is_recorded_with_its_user() {
             || matches!(route.id, Id::CloseSession | Id::ProduceRecords);
         let only_reads = route.method == "GET"
             || route.class == Class::Read
-            || matches!(route.id, Id::VerifyState | Id::VerifyReplica | Id::CheckJoin)
+            || matches!(
+                route.id,
+                Id::VerifyState | Id::VerifyReplica | Id::CheckJoin
+            )
             || route.extra_right == Some(ExtraRight::Replicate);
         // The broker of this server writes no events.
         let is_of_topic = route.path.starts_with("/v1/topics");
