@@ -112,6 +112,9 @@ impl Workload for Backups {
     }
 
     fn copy(&mut self) -> Option<LocalBoxFuture<'_, Result<Copy, Failure>>> {
+        if super::has_lost_partition(&self.operator.source) {
+            return None;
+        }
         Some(Box::pin(async {
             if let Some(finishing) = self.finishing.take() {
                 finishing.await.expect("nothing aborts it")?;
