@@ -55,6 +55,5 @@ def test_own_code_is_deployed_and_survives_the_loss_of_its_machine(cluster, work
     (host,) = [task["node"] for task in cluster.json("service ps s-app")["tasks"] if task["state"] == "running"]
     cluster[host].power_off()
     expect_page("second", 90)
-    # `--wait` would wait for the task of the dead machine: see docs/known-issues.md.
-    cluster.cli("service rollback s-app")
-    expect_page("first", 30)
+    cluster.cli("service rollback s-app --wait")
+    expect_page("first")

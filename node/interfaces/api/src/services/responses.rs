@@ -34,7 +34,7 @@ pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
     let is_scheduled = current.spec.schedule.is_some();
     let counts = count_tasks(fleet, service);
     let updated = count(&|task| task.is_available() && right(task));
-    let unfinished = count(&|task| !task.state.is_end());
+    let unfinished = count(&|task| !task.state.is_end() && !task.is_lost());
     let rollout = service.rollout;
     ServiceInfo {
         id: service.id,
