@@ -229,6 +229,18 @@ pub enum Checker {
     GroupSettles,
     /// No consumer group rebalances without a reason.
     Rebalances,
+    /// After an operation on machines, the right nodes run, vote and are listed.
+    Machines,
+    /// Scheduled backups continue after the faults, and keep their number.
+    ScheduledBackups,
+    /// Webhooks learn once of each long outage, and of its end.
+    Webhooks,
+    /// A rollout stops no task before the image of its replacement is pulled.
+    Prepared,
+    /// Enough workers have the current and the rollback image.
+    ImageCopies,
+    /// A stack sees only its own data in the built-in Kafka and etcd.
+    StackIsolation,
 }
 
 impl Checker {
@@ -326,6 +338,12 @@ impl Checker {
             Checker::Copies => "equal copies",
             Checker::GroupSettles => "groups settle",
             Checker::Rebalances => "no needless rebalances",
+            Checker::Machines => "roles of machines",
+            Checker::ScheduledBackups => "scheduled backups",
+            Checker::Webhooks => "webhook notifications",
+            Checker::Prepared => "prepared before the stop",
+            Checker::ImageCopies => "copies of images",
+            Checker::StackIsolation => "isolation of stacks",
         }
     }
 }

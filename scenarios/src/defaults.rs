@@ -50,8 +50,6 @@ impl Default for Workload {
             churn_pause_s: zero(),
             node_churn: false,
             what_if: false,
-            webhooks: false,
-            builtin: false,
             proxy_alone: false,
             streams: false,
             callers: Vec::new(),

@@ -299,12 +299,6 @@ pub struct Workload {
     /// predictions of `cluster what-if`. Needs workers and `streams`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub what_if: bool,
-    /// The cluster notifies a flaky webhook receiver, which must learn of all long outages.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub webhooks: bool,
-    /// Two stacks use the built-in Kafka and etcd from their containers. Needs whole machines.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub builtin: bool,
     /// In place of a cluster, one proxy gets generated tables and calls.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub proxy_alone: bool,
@@ -333,6 +327,10 @@ pub struct Generated {
     pub backups: f64,
     /// A standby site, which takes over at the end.
     pub standby: f64,
+    /// A flaky webhook receiver, which must learn of all long outages.
+    pub webhooks: f64,
+    /// Two stacks whose containers use the built-in Kafka and etcd. Only on whole machines.
+    pub builtin: f64,
     /// Whether some seeds have more than a few clients and objects.
     pub scales: bool,
 }
@@ -500,6 +498,8 @@ impl Scenario {
             ("generated.api", generated.api),
             ("generated.backups", generated.backups),
             ("generated.standby", generated.standby),
+            ("generated.webhooks", generated.webhooks),
+            ("generated.builtin", generated.builtin),
         ];
         if let Some((name, share)) = shares
             .iter()

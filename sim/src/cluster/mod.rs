@@ -183,11 +183,7 @@ impl Cluster {
         let (to_config, acme) = (Arc::clone(&newest), crate::traffic::authority::of(self));
         let bucket = self.bucket.clone();
         let resources = self.resources.clone();
-        let receiver = plan
-            .scenario
-            .workload
-            .webhooks
-            .then(|| self.receiver.clone());
+        let receiver = plan.generated.webhooks.then(|| self.receiver.clone());
         let init = move || {
             let resources = resources.clone();
             let (world, recorder, place) = (world.clone(), recorder.clone(), place.clone());

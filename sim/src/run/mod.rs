@@ -195,12 +195,12 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         Err(failure) => return recorder.fail(failure),
     };
     let stacks = GeneratedStacks::start(cluster, &done).await;
-    let builtins = if plan.scenario.workload.builtin {
+    let builtins = if plan.generated.builtin {
         Some(crate::stacks::builtin::Builtins::start(cluster, &done).await)
     } else {
         None
     };
-    let webhooks = if plan.scenario.workload.webhooks {
+    let webhooks = if plan.generated.webhooks {
         Some(crate::oracle::webhooks::Webhooks::start(cluster).await)
     } else {
         None

@@ -131,6 +131,8 @@ pub struct Generated {
     pub api: Option<Scale>,
     pub backups: bool,
     pub standby: bool,
+    pub webhooks: bool,
+    pub builtin: bool,
 }
 
 impl Generated {
@@ -150,6 +152,7 @@ impl Generated {
             api: draw(shares.api),
             backups: draw(shares.backups).is_some(),
             standby: draw(shares.standby).is_some(),
+            ..Generated::default()
         }
     }
 }
@@ -319,7 +322,10 @@ impl Plan {
         } else {
             (nodes, workers)
         };
-        let mut generated = Generated::draw(scenario.workload.generated, workers > 0, rng);
+        let shares = scenario.workload.generated;
+        let mut generated = Generated::draw(shares, workers > 0, rng);
+        generated.webhooks = draw_apart("plan.webhooks", shares.webhooks);
+        generated.builtin = machines && draw_apart("plan.builtin", shares.builtin);
         let mut machine_operations = Vec::new();
         if let Some(table) = &scenario.workload.machines
             && machines

@@ -30,7 +30,7 @@ impl Programs {
     pub fn of(cluster: &Cluster, host: &str, node: &Arc<NodeHandle>) -> Option<Self> {
         let plan = &cluster.plan;
         let has_callers = plan.trial.is_some()
-            || plan.scenario.workload.builtin
+            || plan.generated.builtin
             || plan.generated.services.is_some()
             || !plan.scenario.workload.callers.is_empty();
         has_callers.then(|| Programs {

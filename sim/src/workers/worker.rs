@@ -156,8 +156,7 @@ pub(crate) fn config_of(
 pub(crate) fn with_hardware(cluster: &Cluster, configured: MachineInfo) -> MachineInfo {
     MachineInfo {
         platform: "linux/amd64".to_owned(),
-        containers: cluster.plan.generated.services.is_some()
-            || cluster.plan.scenario.workload.builtin,
+        containers: cluster.plan.generated.services.is_some() || cluster.plan.generated.builtin,
         capacity: CAPACITY,
         ..configured
     }

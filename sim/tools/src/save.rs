@@ -198,6 +198,8 @@ pub fn scenario_of(
                 api: plan.generated.api.is_some().into(),
                 backups: plan.generated.backups.into(),
                 standby: plan.generated.standby.into(),
+                webhooks: plan.generated.webhooks.into(),
+                builtin: plan.generated.builtin.into(),
                 ..plan.scenario.workload.generated
             },
             ..plan.scenario.workload.clone()

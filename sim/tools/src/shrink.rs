@@ -123,6 +123,8 @@ fn smaller_cluster(plan: &Plan, offer: Offer<'_>) {
     let switches: [fn(&mut Plan) -> &mut bool; _] = [
         |plan| &mut plan.generated.standby,
         |plan| &mut plan.generated.backups,
+        |plan| &mut plan.generated.webhooks,
+        |plan| &mut plan.generated.builtin,
         |plan| &mut plan.machines,
         |plan| &mut plan.auth,
         |plan| &mut plan.streams,
