@@ -60,16 +60,7 @@ class Machine:
         """Kills all processes and closes no connection. A `Disk` also loses its unsynced writes."""
         if not self.process:
             return
-        self.host.unplug()
-        if self.disk:
-            self.disk.cut_power()
-        # The first process of a PID namespace is reaped only after all others are gone.
-        for pid in children(self.process.pid):
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
-        self.process.wait(120)
-        self.host.remove()
-        self.host = self.process = None
+        cut_power(self)
         if self.disk:
             self.disk.unmount()
             self.disk.mount()
@@ -179,6 +170,20 @@ class Cluster:
             if machine.disk:
                 machine.disk.unmount()
             run("rm", "-rf", machine.home)
+
+
+def cut_power(machine):
+    """Ends the `host` and the `process` of a machine in namespaces. Its `disk` needs a remount."""
+    machine.host.unplug()
+    if machine.disk:
+        machine.disk.cut_power()
+    # The first process of a PID namespace is reaped only after all others are gone.
+    for pid in children(machine.process.pid) if machine.process.poll() is None else []:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+    machine.process.wait(120)
+    machine.host.remove()
+    machine.host = machine.process = None
 
 
 def children(pid):

@@ -9,7 +9,6 @@ import contextlib
 import os
 import shlex
 import shutil
-import signal
 import socket
 import subprocess
 import time
@@ -17,7 +16,7 @@ from pathlib import Path
 
 from . import Failure, expect, run, shell, until
 from .disk import Disk
-from .machines import children
+from .machines import children, cut_power
 from .network import GATEWAY, SUBNET, Host, ip
 
 ENVIRONMENT = "env -i PATH=/usr/sbin:/usr/bin HOME=/root"
@@ -137,7 +136,9 @@ class NamespaceServer(Server):
         self.shared += [Path(source).resolve(), path]
 
     def boot(self):
+        """The machine gets the address of its current `number`."""
         self.host = Host(self.name, self.number)
+        self.address = self.host.address
         for cgroup in self.cgroups:
             cgroup.mkdir()
             for name in "cpuset.cpus", "cpuset.mems":
@@ -167,14 +168,7 @@ class NamespaceServer(Server):
     def power_off(self):
         if not self.process:
             return
-        self.host.unplug()
-        if self.disk:
-            self.disk.cut_power()
-        for pid in children(self.process.pid) if self.process.poll() is None else []:
-            os.kill(pid, signal.SIGKILL)
-        self.process.wait(120)
-        self.host.remove()
-        self.host = self.process = None
+        cut_power(self)
         for cgroup in self.cgroups:
             expect("", f"find {cgroup} -type d -delete", 60)
         if self.disk:
