@@ -59,6 +59,15 @@ def test_a_rule_that_blocks_containers_is_reported(single, hook, message):
     m1.cli("cluster health", seconds=60)
 
 
+def test_the_check_of_init_leaves_the_network_unchanged(single):
+    m1, forwarding = single["m1"], "/proc/sys/net/ipv4/ip_forward"
+    show = f"cat {forwarding}; nft list ruleset; ip -brief link"
+    before = m1.inside(f"echo 0 >{forwarding}; {BLOCK % 'forward'}; {show}")
+    with pytest.raises(Failure, match="cannot reach other machines"):
+        m1.inside(f"timeout 60 env {m1.command} init --port-base 7000 --data-dir {m1.home}/other")
+    assert m1.inside(show) == before
+
+
 def test_published_ports_serve_both_families(single):
     m1 = single["m1"]
     ip("address replace 2001:db8::fe/64 dev lan nodad")

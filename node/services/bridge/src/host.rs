@@ -234,6 +234,14 @@ impl Host {
         Ok(Some(script))
     }
 
+    /// Forwards only the packets that come from the bridge. The setting ends with the bridge.
+    pub(crate) async fn forward_from(&self, subnet: Subnet) -> Result<(), String> {
+        let bridge = subnet.bridge();
+        let file = format!("/proc/sys/net/ipv4/conf/{bridge}/forwarding");
+        let written = self.on_thread(move || fs::write(file, "1")).await;
+        written.map_err(|error| format!("cannot enable IP forwarding on {bridge}: {error}"))
+    }
+
     /// In doubt it exists, and running it reports the error.
     pub(crate) async fn has_program(&self, name: &'static str) -> bool {
         let find = move || {
@@ -379,11 +387,22 @@ route add default via {gateway}"
 
     /// Runs a command with `input`, and returns its output.
     pub(crate) async fn run(&self, line: &str, input: &str) -> Result<String, String> {
+        self.run_with(line, &[], input).await
+    }
+
+    /// As [`Host::run`], with further arguments that may contain spaces.
+    pub(crate) async fn run_with(
+        &self,
+        line: &str,
+        extra: &[String],
+        input: &str,
+    ) -> Result<String, String> {
         let (program, arguments) = line.split_once(' ').unwrap_or((line, ""));
         let mut command = tokio::process::Command::new(program);
         // Its own process group: Ctrl-C is for the worker, which then cleans up.
         command
             .args(arguments.split(' '))
+            .args(extra)
             .env_clear()
             .env("PATH", PATH)
             .process_group(0)

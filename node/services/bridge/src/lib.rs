@@ -89,8 +89,8 @@ pub async fn networking(
     without_bridge(config.mode, rustix::process::geteuid().is_root(), &why)
 }
 
-/// Tests the network that the containers of a new worker would get, on a temporary bridge. IP
-/// forwarding stays on. The error says what to do. This program must handle [`RUN_PROBE`].
+/// Tests the network that the containers of a new worker would get, on a temporary bridge. The
+/// error says what to do. This program must handle [`RUN_PROBE`].
 pub async fn check_network(
     env: &Env,
     worker: &WorkerConfig,

@@ -158,7 +158,7 @@ impl Bridge {
         }
         // Only now: the worker's own rules must separate the networks first.
         if is_missing {
-            Firewalls::open(&self.host, device.subnet).await;
+            Firewalls::open(&self.host, device.subnet, None).await;
         }
         device.applied = Some(wanted);
         Ok((device.subnet, device.mtu))
@@ -219,6 +219,7 @@ impl Bridge {
     /// Restores what others have removed, and retries what has failed.
     async fn repair(self) {
         let mut probes = probe::Schedule::default();
+        let mut firewalls = Firewalls::default();
         loop {
             self.clock.sleep(CHECK_PAUSE).await;
             match &mut *self.device.lock().await {
@@ -233,16 +234,23 @@ impl Bridge {
             }
             self.read_resolv_conf().await;
             if let Ok((subnet, mtu)) = self.sync().await {
-                self.check_firewalls(subnet, mtu, &mut probes).await;
+                // Other firewalls start and reload at any time.
+                let device = self.device.lock().await;
+                firewalls = Firewalls::open(&self.host, subnet, Some(&firewalls)).await;
+                drop(device);
+                self.probe_if_due(subnet, mtu, &firewalls, &mut probes)
+                    .await;
             }
         }
     }
 
-    /// Other firewalls start and reload at any time.
-    async fn check_firewalls(&self, subnet: Subnet, mtu: u32, probes: &mut probe::Schedule) {
-        let device = self.device.lock().await;
-        let firewalls = Firewalls::open(&self.host, subnet).await;
-        drop(device);
+    async fn probe_if_due(
+        &self,
+        subnet: Subnet,
+        mtu: u32,
+        firewalls: &Firewalls,
+        probes: &mut probe::Schedule,
+    ) {
         // Without tasks, there may be no proxy that accepts the probe's connections.
         if !self.has_attached() {
             *probes = probe::Schedule::default();
@@ -255,7 +263,7 @@ impl Bridge {
         for why in &firewalls.errors {
             tracing::warn!(why, "cannot update the firewall");
         }
-        let found = probe::run(&self.host, subnet, mtu, &firewalls).await;
+        let found = probe::run(&self.host, subnet, mtu, firewalls).await;
         let found = found
             .unwrap_or_else(|why| Some(format!("cannot test the network of containers: {why}")));
         let is_confirmed = probes.record(found.is_some(), firewalls.fingerprint, self.clock.now());

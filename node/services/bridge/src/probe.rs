@@ -102,9 +102,9 @@ pub(crate) async fn try_bridge(host: &Host, subnet: Subnet) -> Result<(), String
         host_ports: Vec::new(),
     };
     let mtu = host.create_bridge(subnet).await?;
-    host.enable_forwarding(None).await?;
+    host.forward_from(subnet).await?;
     host.nft(&rules.script()).await?;
-    let firewalls = Firewalls::open(host, subnet).await;
+    let firewalls = Firewalls::open(host, subnet, None).await;
     run(host, subnet, mtu, &firewalls)
         .await?
         .map_or(Ok(()), Err)

@@ -117,6 +117,7 @@ table ip {table} {{
     iifname "{bridge}" ip daddr 127.0.0.0/8 drop
     iifname "{bridge}" ip saddr != {own} drop
     iifname != {{ "{bridge}", "lo" }} ip daddr {own} drop
+    iifname != {{ "{bridge}", "lo" }} ip saddr {own} drop
     iifname "{bridge}" ip protocol tcp ip ttl set {CONTAINER_TTL}
   }}
   chain names {{

@@ -101,8 +101,7 @@ mod tests {
     fn a_chain_that_accepts_by_default_is_not_changed() {
         let unreached = "-A FORWARD -j own\n-A own -j RETURN\n-A own -j DROP";
         let listed = format!("-P INPUT ACCEPT\n-P FORWARD ACCEPT\n{METADATA}{unreached}");
-        assert_eq!(changes(&listed, Wanted::WithHostPorts), "");
-        assert!(!parse(&listed).filters_input());
+        assert_eq!(changes(&listed, Wanted::Exceptions), "");
     }
 
     #[test]
@@ -112,24 +111,23 @@ mod tests {
             "-A FORWARD -j rest\n-A rest -j REJECT",
             "-A FORWARD -j log\n-A FORWARD -j empty\n-A log -m limit --limit 3/min -j LOG",
         ] {
-            let text = changes(&format!("{DROP}{METADATA}{default}"), Wanted::Outbound);
+            let text = changes(&format!("{DROP}{METADATA}{default}"), Wanted::Exceptions);
             assert_eq!(
                 text.matches("-I FORWARD 2 ").count(),
-                2,
+                3,
                 "{default}: {text}"
             );
-            assert!(!text.contains("DNAT"), "{text}");
         }
     }
 
     #[test]
     fn exceptions_are_added_once_moved_and_removed() {
-        let own = changes(DROP, Wanted::Outbound);
+        let own = changes(DROP, Wanted::Exceptions);
         let (other, deleted) = (own.replace("0ad4", "0ad5"), own.replace("-A ", "-D "));
         let listed = format!("{DROP}{own}{other}");
-        assert_eq!(changes(&listed, Wanted::Outbound), "");
+        assert_eq!(changes(&listed, Wanted::Exceptions), "");
         assert_eq!(changes(&listed, Wanted::Nothing), deleted);
-        let moved = changes(&format!("{listed}{METADATA}"), Wanted::Outbound);
+        let moved = changes(&format!("{listed}{METADATA}"), Wanted::Exceptions);
         assert_eq!(moved, deleted + &own);
     }
 }

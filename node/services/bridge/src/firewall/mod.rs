@@ -2,11 +2,13 @@
 //!
 //! A packet must pass every table, so the worker's own table cannot accept what Docker or ufw
 //! drops. Instead, each chain that denies by default gets exceptions for the bridge. firewalld
-//! locks its table, so there the bridge joins a zone. Nothing is persistent: the worker restores
+//! locks its table, so there the subnet joins a zone. Nothing is persistent: the worker restores
 //! the exceptions after a reload or a reboot.
 //!
-//! `plan` decides; `iptables` and `nftables` read and write the two formats. All three are pure.
+//! `plan` decides; `iptables` and `nftables` read and write the two formats; `firewalld` does both
+//! for zones. All four are pure.
 
+mod firewalld;
 mod iptables;
 mod nftables;
 mod plan;
@@ -24,8 +26,10 @@ const LEGACY_TABLES: &str = "/proc/net/ip_tables_names";
 #[derive(Default)]
 pub(crate) struct Firewalls {
     tables: Vec<(Backend, Table)>,
-    /// With firewalld: whether the bridge is in one of its zones.
-    has_zone: Option<bool>,
+    /// The rules of firewalld, if it runs.
+    firewalld: Option<String>,
+    /// Whether they needed no change. `firewall-cmd` is too slow to ask again while they stay.
+    is_firewalld_current: bool,
     /// Changes whenever the rules of another program do.
     pub(crate) fingerprint: u64,
     /// One firewall that cannot be read or changed does not keep the others closed.
@@ -40,30 +44,25 @@ enum Backend {
 }
 
 impl Firewalls {
-    /// Adds the exceptions that are missing.
-    pub(crate) async fn open(host: &Host, subnet: Subnet) -> Self {
-        let mut all = Self::read(host, subnet).await;
-        let filters_input = all.tables.iter().any(|(_, table)| table.filters_input());
-        // A firewall that cannot be read may filter, too.
-        let wanted = if filters_input || !all.errors.is_empty() {
-            Wanted::Outbound
-        } else {
-            Wanted::WithHostPorts
-        };
-        all.change(host, subnet, wanted).await;
+    /// Adds the exceptions that are missing. `previous` is the last result for this subnet.
+    pub(crate) async fn open(host: &Host, subnet: Subnet, previous: Option<&Self>) -> Self {
+        let mut all = Self::read(host).await;
+        all.is_firewalld_current = previous
+            .is_some_and(|known| known.is_firewalld_current && known.firewalld == all.firewalld);
+        all.change(host, subnet, Wanted::Exceptions).await;
         all
     }
 
     /// Removes all exceptions.
     pub(crate) async fn close(host: &Host, subnet: Subnet) {
-        let mut all = Self::read(host, subnet).await;
+        let mut all = Self::read(host).await;
         all.change(host, subnet, Wanted::Nothing).await;
         for why in all.errors {
             tracing::warn!(why, "cannot remove a bridge from the firewall");
         }
     }
 
-    async fn read(host: &Host, subnet: Subnet) -> Self {
+    async fn read(host: &Host) -> Self {
         let mut all = Self::default();
         let listed = host.json("nft --json --stateless --terse list ruleset");
         let ruleset = Ruleset::new(all.record(listed.await).unwrap_or_default());
@@ -87,7 +86,7 @@ impl Firewalls {
         for (name, table) in ruleset.tables(uses_iptables) {
             all.tables.push((Backend::Nftables(name), table));
         }
-        all.has_zone = ruleset.firewalld_knows(&subnet.bridge());
+        all.firewalld = ruleset.firewalld_text();
         all.fingerprint = xxh3_64(text.as_bytes());
         all
     }
@@ -97,6 +96,14 @@ impl Firewalls {
             if self.record(host.run(&command, &input).await).is_some() {
                 tracing::info!(command, input, "updated the firewall");
             }
+        }
+        if let Some(rules) = &self.firewalld
+            && !self.is_firewalld_current
+        {
+            // A zone that the operator has assigned to the bridge stays in force.
+            let is_wanted = wanted == Wanted::Exceptions && !rules.contains(&subnet.bridge());
+            let changed = change_zone(host, subnet, is_wanted).await;
+            self.is_firewalld_current = self.record(changed) == Some(false);
         }
     }
 
@@ -119,18 +126,27 @@ impl Firewalls {
                 ),
             });
         }
-        let verb = match (self.has_zone, wanted == Wanted::Nothing) {
-            (Some(false), false) => "add",
-            (Some(true), true) => "remove",
-            _ => return commands,
-        };
-        let bridge = subnet.bridge();
-        let command = format!("firewall-cmd --zone=trusted --{verb}-interface={bridge}");
-        commands.push((command, String::new()));
         commands
     }
 
     fn record<T>(&mut self, result: Result<T, String>) -> Option<T> {
         result.map_err(|why| self.errors.push(why)).ok()
     }
+}
+
+/// Returns whether anything had to change.
+async fn change_zone(host: &Host, subnet: Subnet, is_wanted: bool) -> Result<bool, String> {
+    let command = format!("firewall-cmd {}", firewalld::ZONE);
+    let trusted = host.run(&format!("{command} --list-all"), "").await?;
+    let default = if is_wanted {
+        Some(host.run("firewall-cmd --list-all", "").await?)
+    } else {
+        None
+    };
+    let changes = firewalld::plan(subnet, &trusted, default.as_deref());
+    for arguments in &changes {
+        host.run_with(&command, arguments, "").await?;
+        tracing::info!(command, ?arguments, "updated the firewall");
+    }
+    Ok(!changes.is_empty())
 }

@@ -37,9 +37,10 @@ impl Ruleset {
         self.mentions(IPTABLES_FILTER, "{\"ct\":") == Some(false)
     }
 
-    /// None without firewalld.
-    pub(super) fn firewalld_knows(&self, interface: &str) -> Option<bool> {
-        self.mentions(FIREWALLD, interface)
+    /// The rules of firewalld, if it runs.
+    pub(super) fn firewalld_text(&self) -> Option<String> {
+        let entries = self.0.get(FIREWALLD)?;
+        Some(entries.iter().map(Value::to_string).collect())
     }
 
     /// The tables to change with `nft`. They lack the chains that belong to iptables.
@@ -160,7 +161,7 @@ mod tests {
         let tables = ruleset.tables(ruleset.has_iptables_filter());
         let scripts = tables
             .iter()
-            .map(|(name, table)| script(name, subnet, &table.plan(subnet, Wanted::Outbound)));
+            .map(|(name, table)| script(name, subnet, &table.plan(subnet, Wanted::Exceptions)));
         scripts.collect()
     }
 
@@ -182,6 +183,6 @@ mod tests {
             assert_eq!(changes(&rejecting(family, table)), "", "{family} {table}");
         }
         let firewalld = rejecting("inet", "firewalld");
-        assert_eq!(firewalld.firewalld_knows("swb0ad40000"), Some(false));
+        assert!(firewalld.firewalld_text().is_some());
     }
 }

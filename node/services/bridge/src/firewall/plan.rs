@@ -12,10 +12,7 @@ pub(super) const OWN_PREFIX: &str = "seaworthy";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wanted {
     Nothing,
-    /// Containers can connect, but the operator decides who connects to them.
-    Outbound,
-    /// For a machine that filters no incoming connections, such as one with only Docker.
-    WithHostPorts,
+    Exceptions,
 }
 
 #[derive(Debug, Default)]
@@ -104,10 +101,7 @@ impl Hook {
             (_, Wanted::Nothing) => Vec::new(),
             (Hook::Input, _) => vec![from(Established), from(Translated)],
             (Hook::Output, _) => vec![to(All)],
-            (Hook::Forward, Wanted::Outbound) => vec![from(All), to(Established)],
-            (Hook::Forward, Wanted::WithHostPorts) => {
-                vec![from(All), to(Established), to(Translated)]
-            }
+            (Hook::Forward, _) => vec![from(All), to(Established), to(Translated)],
         }
     }
 }
@@ -125,11 +119,6 @@ impl Exception {
 }
 
 impl Table {
-    pub(super) fn filters_input(&self) -> bool {
-        let mut chains = self.chains.values();
-        chains.any(|chain| chain.hook == Some(Hook::Input) && self.default_at(chain).is_some())
-    }
-
     /// Empty if the table is as wanted.
     pub(super) fn plan(&self, subnet: Subnet, wanted: Wanted) -> Vec<Edit<'_>> {
         let names = self.chains.keys();
