@@ -7,14 +7,18 @@
 //!
 //! A preparation is not a task and holds nothing, so the rules for slots, volumes and capacity do
 //! not have to know it.
+//!
+//! Nor does a failover depend on a version that has never started: see [`Round::fallback`].
 
 use super::change::Change;
 use super::filter::Explainer;
-use super::model::{ClusterView, LeaderContext, Preparation, PreparationKey, Service, Task};
+use super::model::{
+    ClusterView, LeaderContext, Preparation, PreparationKey, Service, Status, Task,
+};
 use super::place::place_tasks;
 use super::reconcile::Round;
 use super::rollout::PULL_TIME_FACTOR;
-use super::slots::{Slot, is_drained};
+use super::slots::{Slot, is_drained, is_job_done};
 use super::standby::{self, image_of};
 use base::types::{ServiceId, TaskId, WorkerId};
 use service::spec::OnFailure;
@@ -25,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Workers that are tried for one replacement. The cause may be local, such as a full disk.
 const WORKERS_TRIED_MAX: usize = 3;
 
-/// A running task that must stop before a task of `version` can take its slot.
+/// A live task that must stop before a task of `version` can take its slot.
 #[derive(Clone, Copy)]
 pub(super) struct Replacement<'a> {
     pub(super) old: &'a Task,
@@ -45,6 +49,52 @@ pub(super) enum Progress {
 type Target = Result<WorkerId, String>;
 
 impl<'a> Round<'a> {
+    /// If `slot` must fail over with the previous version: its lost task, or the substitute that
+    /// does not run yet. The new version may be waiting for a registry, or never start.
+    ///
+    /// The new version takes the slot as soon as it is prepared, or if the substitute fails.
+    pub(super) fn fallback(&self, service: &Service, slot: &Slot<'a>) -> Option<&'a Task> {
+        let tasks = || slot.tasks.iter().copied();
+        if tasks().all(|task| task.lost_ms.is_none())
+            || !self.context.limits.allows_preparations
+            || !matches!(service.rollout.phase, Phase::Running | Phase::Paused)
+            || service.current.spec.image.is_none()
+            || tasks().any(|task| task.has_run() || is_job_done(service, task))
+        {
+            return None;
+        }
+        let current = service.current.template_version;
+        let previous = service.rollback_target()?.template_version;
+        let old = tasks()
+            .filter(|task| task.version == previous && task.desired != Desired::Remove)
+            .max_by_key(|task| {
+                (
+                    task.is_live(),
+                    task.lost_ms.unwrap_or(task.changed_ms),
+                    task.id,
+                )
+            })?;
+        if !old.is_live() {
+            let lost_ms = old.lost_ms?;
+            // The slot has moved on, and the new version may have migrated its volume.
+            if tasks().any(|task| task.version == current && task.created_ms >= lost_ms) {
+                return None;
+            }
+        }
+        let is_prepared = service.preparations.iter().any(|known| {
+            let worker = known.key.worker.and_then(|id| self.view.workers.get(&id));
+            (known.key.version, known.key.slot) == (current, Some(slot.number))
+                && known.readiness == Readiness::Ready
+                && worker.is_some_and(|worker| worker.status != Status::Down)
+        });
+        let has_started = self
+            .view
+            .tasks
+            .of_service(service.id)
+            .any(|task| task.version == current && standby::has_started(task));
+        (!is_prepared && !has_started).then_some(old)
+    }
+
     /// Stops each old task whose replacement is ready, and prepares the others.
     pub(super) fn stop_prepared(&mut self, service: &Service, batch: &[Replacement<'_>]) {
         for (replacement, is_ready) in batch.iter().zip(self.prepare(service, batch)) {
@@ -64,9 +114,11 @@ impl<'a> Round<'a> {
         self.check_every_pass();
         let (mut ready, mut failure) = (Vec::new(), None);
         for (replacement, target) in batch.iter().zip(targets(self.view, self.context, batch)) {
+            // It is not the fault of the new version if the old one finds no worker either.
+            let neither_fits = target.is_err() && replacement.old.is_pending();
             let result = self.prepare_on(service, *replacement, target);
             ready.push(result == Ok(true));
-            if replacement.version != replacement.old.version {
+            if replacement.version != replacement.old.version && !neither_fits {
                 failure = failure.or(result.err());
             }
         }

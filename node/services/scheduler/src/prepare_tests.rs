@@ -66,6 +66,45 @@ fn a_task_serves_until_its_replacement_is_ready() {
 }
 
 #[test]
+fn a_failover_during_a_blocked_rollout_keeps_the_old_version() {
+    for order in [Order::StopFirst, Order::StartFirst] {
+        let mut world = running(3, web(order));
+        let lost = serving(&world).worker.unwrap();
+        (world.readiness, world.fetch_ms) = (Some(Readiness::Pending), 600_000);
+        update_image(&mut world);
+        world.run(5_000);
+        world.cut(lost, false);
+        world.fetch_ms = 0;
+        world.run(29_000);
+        let next = world.view.next_task;
+        world.run(6_000);
+        assert_eq!(world.view.tasks.get(&next).unwrap().version, 1, "{order:?}");
+        world.run(5_000);
+        assert_ne!(serving(&world).worker, Some(lost));
+        world.readiness = Some(Readiness::Ready);
+        world.cut(lost, true);
+        world.converge(60_000);
+        assert_eq!(serving(&world).version, 2);
+    }
+}
+
+#[test]
+fn a_database_survives_a_partition_during_a_blocked_rollout() {
+    let mut world = running(3, with_volume(spec("db", 1), "data"));
+    let old = serving(&world);
+    world.readiness = Some(Readiness::Pending);
+    update_image(&mut world);
+    world.cut(old.worker.unwrap(), false);
+    world.run(200_000);
+    world.cut(old.worker.unwrap(), true);
+    world.run(10_000);
+    assert_eq!(serving(&world).id, old.id);
+    world.readiness = Some(Readiness::Ready);
+    world.converge(30_000);
+    assert_eq!(serving(&world).version, 2);
+}
+
+#[test]
 fn a_missing_image_pauses_the_rollout_with_the_reason() {
     let mut world = running(5, web(Order::StopFirst));
     let old = serving(&world);

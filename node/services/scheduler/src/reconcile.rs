@@ -233,7 +233,10 @@ impl<'a> Round<'a> {
             {
                 continue;
             }
-            let version = version_for(service, slot, wanted);
+            let version = match self.fallback(service, slot) {
+                Some(lost) => lost.version,
+                None => version_for(service, slot, wanted),
+            };
             let over = |last: &Task| last.version == version && slots::is_job_done(service, last);
             // If the job was done with the old version, wait until the rollout reaches the slot.
             if !slot.last().is_some_and(over) {

@@ -168,7 +168,11 @@ impl<'a> Round<'a> {
                 continue;
             };
             let gone = service.spec_of(preferred.version).is_none();
-            if preferred.state == State::Pending && gone {
+            let delays_failover = preferred.version == service.current.template_version
+                && self
+                    .fallback(service, slot)
+                    .is_some_and(|old| !old.is_live());
+            if preferred.state == State::Pending && gone || delays_failover {
                 self.set_desired(preferred, Desired::Stop);
             }
             let others: Vec<&Task> = slot.live().filter(|task| task.id != preferred.id).collect();
@@ -488,6 +492,12 @@ impl<'a> Round<'a> {
         budget: &mut Budget,
     ) -> Option<Replacement<'a>> {
         let Some(serving) = slot.live().find(|task| task.has_run()) else {
+            if version == service.current.template_version
+                && let Some(old) = self.fallback(service, slot)
+                && slot.live().all(|task| task.id == old.id)
+            {
+                return old.is_live().then_some(Replacement { old, version });
+            }
             if slot.live().next().is_none() && self.is_open(service, slot) {
                 self.create_task(service, slot, version);
             }

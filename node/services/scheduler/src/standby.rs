@@ -9,7 +9,7 @@
 
 use super::filter::Requirements;
 use super::model::{
-    ClusterView, LeaderContext, Preparation, PreparationKey, Service, Status, Worker,
+    ClusterView, LeaderContext, Preparation, PreparationKey, Service, Status, Task, Worker,
 };
 use super::usage::ClusterUsage;
 use base::types::WorkerId;
@@ -35,15 +35,20 @@ pub(super) fn image_of(service: &Service, version: u64) -> Option<Image<'_>> {
     (!is_local).then_some((image, spec.container.registry_secret.as_deref()))
 }
 
+pub(super) fn has_started(task: &Task) -> bool {
+    task.running_since_ms.is_some() || matches!(task.state, State::Starting | State::Complete)
+}
+
 /// The workers that have prepared or run `image`. They keep it while the service can return to it.
 pub(super) fn holders(
     view: &ClusterView,
     service: &Service,
     image: Image<'_>,
 ) -> BTreeSet<WorkerId> {
-    let started = view.tasks.of_service(service.id).filter(|task| {
-        task.running_since_ms.is_some() || matches!(task.state, State::Starting | State::Complete)
-    });
+    let started = view
+        .tasks
+        .of_service(service.id)
+        .filter(|task| has_started(task));
     let prepared = service.preparations.iter();
     let prepared = prepared.filter(|known| known.readiness == Readiness::Ready);
     started
