@@ -346,7 +346,7 @@ def test_settings(here):
     expect("t-strict.1", "top")
     expect("restarting", "service restart t-plain")
     expect("got USR1", "service logs t-plain --all", seconds=60)
-    expect("is not pinned", f"service create stranger --image {IMAGE}")
+    expect("created", f"service create stranger --image {IMAGE} --resolve-image never")
     expect("--registry-secret", "service explain stranger", seconds=60)
     os.symlink("/etc", "host/out")
     flags = f"--image {IMAGE} --registry-secret hub --bind {here}/host/out:/out:ro"

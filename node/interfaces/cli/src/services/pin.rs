@@ -49,6 +49,8 @@ type Question<'a> = (String, Option<&'a [u8]>);
 /// Why a registry has not returned a digest.
 enum Unresolved {
     NotFound,
+    /// Docker Hub and others also respond like this to a mistyped name.
+    Refused(String),
     /// The image may exist all the same.
     Other(String),
 }
@@ -57,7 +59,7 @@ impl std::fmt::Display for Unresolved {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str(match self {
             Unresolved::NotFound => "the image does not exist",
-            Unresolved::Other(why) => why.as_str(),
+            Unresolved::Refused(why) | Unresolved::Other(why) => why.as_str(),
         })
     }
 }
@@ -122,6 +124,20 @@ impl PinFlags {
                                 `--resolve-image never` if only the workers can see it";
                     return Err(Error::local(message, hint));
                 }
+                // Workers may have credentials for a repository that the service already uses.
+                if let Err(Unresolved::Refused(why)) = &answer
+                    && !may_be_hidden
+                    && current_image(spec, remote)
+                        .await?
+                        .as_deref()
+                        .map(repository)
+                        != Some(repository(&tag))
+                {
+                    let hint = "nothing was changed; check its name, give the service a registry \
+                                secret, or use `--resolve-image never` if only the workers have \
+                                credentials";
+                    return Err(Error::local(format!("{}: {why}", spec.name), hint));
+                }
                 match &answer {
                     _ if !is_tag(&tag) => {}
                     Ok(pinned) => spec.image = Some(pinned.clone()),
@@ -157,12 +173,23 @@ pub(crate) fn short(image: &str) -> String {
     }
 }
 
+/// `image` without tag and digest.
+fn repository(image: &str) -> &str {
+    let name = image.split('@').next().unwrap_or(image);
+    let tagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
+    tagged.map_or(name, |(repository, _)| repository)
+}
+
+async fn current_image(spec: &Spec, remote: &Remote) -> Result<Option<String>, Error> {
+    match show(&spec.name, remote).await {
+        Err(error) if Exit::of(&error) == Exit::NotFound => Ok(None),
+        service => Ok(service?.spec.image),
+    }
+}
+
 /// Gives `spec` the digest that its service has for `tag`. False if it has none.
 async fn keep_digest(spec: &mut Spec, tag: &str, remote: &Remote) -> Result<bool, Error> {
-    let current = match show(&spec.name, remote).await {
-        Err(error) if Exit::of(&error) == Exit::NotFound => return Ok(false),
-        service => service?.spec.image,
-    };
+    let current = current_image(spec, remote).await?;
     let is_pinned = |image: &String| {
         image
             .split_once('@')
@@ -206,6 +233,9 @@ async fn ask(
         }
         Ok(Err(images::Error::NotFound(_))) => return Err(Unresolved::NotFound),
         // What follows the semicolon is advice for workers.
+        Ok(Err(images::Error::Refused(why))) => {
+            return Err(Unresolved::Refused(why.split("; ").take(1).collect()));
+        }
         Ok(Err(error)) => Err(error.to_string().split("; ").take(1).collect()),
         Err(_) => Err(format!(
             "the registry did not respond for {} s",

@@ -28,6 +28,9 @@ impl ImagesDriver for Registry {
     fn manifest(&self, image: &str) -> BoxFuture<'static, Result<Bytes, images::Error>> {
         self.asked.lock().unwrap().push(self.credentials.clone());
         let document = self.document.lock().unwrap().map(Bytes::from);
+        if image.contains("denied") {
+            return Box::pin(async { Err(images::Error::Refused("access denied".to_owned())) });
+        }
         if document.is_some() && image.contains("typo") {
             return Box::pin(async { Err(images::Error::NotFound(String::new())) });
         }
@@ -166,6 +169,25 @@ async fn a_missing_image_is_refused_but_an_unreachable_registry_is_not() {
     }
     let (_, image) = world.run(None, "update web --image web:typo").await;
     assert_eq!(image, "web:typo");
+}
+
+#[tokio::test]
+async fn a_denied_repository_is_refused_unless_workers_may_have_credentials() {
+    let world = World::new().await;
+    world.run(Some(INDEX), "create web.toml").await;
+    for (flags, is_accepted) in [
+        ("hub:5000/denied", false),
+        ("hub:5000/denied --resolve-image never", true),
+        ("hub:5000/denied:2", true),
+        ("hub:5000/denied-too", false),
+        ("hub:5000/denied-too --registry-secret hub", true),
+    ] {
+        let (run, image) = world
+            .run(Some(INDEX), &format!("update web --image {flags}"))
+            .await;
+        assert_eq!(run.code == 0, is_accepted, "{run:?}");
+        assert_eq!(Some(&*image) == flags.split(' ').next(), is_accepted);
+    }
 }
 
 #[tokio::test]
