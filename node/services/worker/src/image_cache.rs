@@ -19,12 +19,16 @@ const IDLE_MIN: Duration = Duration::from_secs(60);
 const HELD_VERSIONS_MAX: usize = 2;
 const HELD_PER_STACK_MAX: usize = 64;
 const HELD_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// Time for a deployment to use its uploads, before other uploads and standby images displace them.
+const HELD_AGE_MIN: Duration = Duration::from_secs(3_600);
 /// How long an unused image stays on a disk with enough space.
 const IDLE_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// Why managers want a worker to keep an image. A greater need displaces a smaller one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
+    /// It was uploaded recently, and no service uses it yet.
+    Upload,
     /// A service may fail over to this worker.
     Standby,
     /// A service may be rolled back to it.
@@ -66,11 +70,11 @@ impl DiskSpace {
     }
 
     /// What must be freed before a pull may write `bytes`. A standby image leaves more, so that it
-    /// does not return as soon as it was displaced.
+    /// does not return as soon as it was displaced. So does an upload, which must not starve tasks.
     pub fn shortfall(&self, need: Need, bytes: u64) -> Usage {
         let mut wanted = self.reserve();
         let margin = match need {
-            Need::Standby => wanted.bytes / 4,
+            Need::Upload | Need::Standby => wanted.bytes / 4,
             Need::Rollback | Need::Current => 0,
         };
         wanted.bytes = wanted.bytes.saturating_add(margin).saturating_add(bytes);
@@ -135,10 +139,16 @@ impl<K: Ord + Clone> Cache<K> {
             }
         }
         // On a full disk, standby images are the only way to fail over. So they yield only to an
-        // image that is needed more, and only if that makes enough room.
-        if matches!(trigger, Trigger::Pull { need, .. } if need > Need::Standby) {
-            let unused = sweep.deleted.len();
-            for image in self.oldest_first(Some(Need::Standby)) {
+        // image that is needed more, and only if that makes enough room. Unused uploads go first.
+        if let Trigger::Pull { need, .. } = trigger {
+            let (unused, is_urgent) = (sweep.deleted.len(), need > Need::Standby);
+            let age_min = if is_urgent { IDLE_MIN } else { HELD_AGE_MIN };
+            let mut yielding = self.oldest_first(Some(Need::Upload));
+            yielding.retain(|image| image.idle >= age_min);
+            if is_urgent {
+                yielding.extend(self.oldest_first(Some(Need::Standby)));
+            }
+            for image in yielding {
                 if !sweep.has_freed(goal) {
                     sweep.delete(image);
                 }
@@ -268,6 +278,31 @@ mod tests {
     fn any_trigger() -> impl Strategy<Value = Trigger> {
         let pull = (any_need(), 0..100_u64).prop_map(|(need, bytes)| Trigger::Pull { need, bytes });
         prop_oneof![Just(Trigger::Periodic), Just(Trigger::Prune), pull]
+    }
+
+    #[test]
+    fn unused_uploads_neither_starve_tasks_nor_displace_standby_images() {
+        let image = |entry: usize, need: Need, minutes: u64| Image {
+            entries: vec![entry],
+            need: Some(need),
+            idle: Duration::from_secs(minutes * 60),
+        };
+        let cache = Cache {
+            sizes: (0..4).map(|entry| (entry, bytes(10))).collect(),
+            images: vec![
+                image(0, Need::Standby, 900),
+                image(1, Need::Upload, 90),
+                image(2, Need::Upload, 5),
+                image(3, Need::Upload, 0),
+            ],
+            pinned: BTreeSet::new(),
+        };
+        let pull = |need, bytes| cache.collect(&disk(125), Trigger::Pull { need, bytes });
+        assert_eq!(pull(Need::Upload, 10), [1]);
+        assert!(pull(Need::Upload, 11).is_empty());
+        assert!(pull(Need::Current, 25).is_empty());
+        assert_eq!(pull(Need::Current, 55), [1, 2, 0]);
+        assert!(cache.collect(&disk(0), Trigger::Prune).is_empty());
     }
 
     proptest! {

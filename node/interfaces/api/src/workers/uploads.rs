@@ -35,6 +35,7 @@ struct Platform {
 pub(crate) async fn push(call: ApiRequest, body: PushRequest) -> Result<PushAnswer, Error> {
     let image = reference(&call)?;
     let (cluster, _) = call.cluster().await?;
+    check_writable(&call, &cluster)?;
     let fleet = &cluster.fleet;
     let targets = targets(fleet, &image, &body)?;
     let mut answer = PushAnswer {
@@ -127,6 +128,7 @@ pub(crate) async fn write_layer(call: ApiRequest) -> Result<ArchiveWritten, Erro
         return Err(Error::new(Code::TooLarge, message));
     }
     let (cluster, _) = call.cluster().await?;
+    check_writable(&call, &cluster)?;
     let worker = nodes::worker(&cluster.fleet, &call.api.handle.status(), &name)?.id;
     let is_last = call.flag(&LAST_PART);
     let request = encode(
@@ -177,6 +179,19 @@ pub(crate) async fn read(call: ApiRequest) -> Result<ImagePart, Error> {
         }
     }
     Err(failure)
+}
+
+/// A standby site accepts uploads: it has no other way to get them.
+fn check_writable(call: &ApiRequest, cluster: &state::ClusterState) -> Result<(), Error> {
+    if cluster
+        .access
+        .settings
+        .is_read_only(call.api.handle.log_time_ms())
+    {
+        let error = Error::new(Code::Conflict, "the cluster is read-only");
+        return Err(error.hint("end that with `seaworthy cluster read-only off`"));
+    }
+    Ok(())
 }
 
 fn reference(call: &ApiRequest) -> Result<String, Error> {

@@ -136,7 +136,7 @@ impl Collector {
                 } else {
                     format!(
                         "the image does not fit on the disk, where {} MiB must stay free (--disk-reserve)",
-                        disk.reserve().bytes >> 20
+                        (disk.free.bytes + shortfall.bytes).saturating_sub(bytes) >> 20
                     )
                 };
                 return Err(io::Error::new(io::ErrorKind::StorageFull, message));
@@ -223,6 +223,7 @@ impl Collector {
                     }
                     Some(Need::Rollback) => ImageStatus::Rollback,
                     Some(Need::Standby) => ImageStatus::Standby,
+                    Some(Need::Upload) => ImageStatus::Uploaded,
                     None => ImageStatus::Unused,
                 },
                 size_bytes: cache.size_of(&image.entries).bytes,
@@ -340,8 +341,10 @@ impl Collector {
             }
             // No registry has an upload, so not even a standby copy of one is displaced.
             let is_upload = service::uploaded::stack_of(&record.name).is_some();
-            if held.contains(entry) || is_upload && need.is_some() {
+            if is_upload && need.is_some() {
                 need = need.max(Some(Need::Rollback));
+            } else if held.contains(entry) {
+                need = need.max(Some(Need::Upload));
             }
             if !is_known || entries.iter().take(2).any(|own| active.contains(own)) {
                 need = Some(Need::Current);

@@ -89,7 +89,8 @@ impl ContainerExecutor {
     }
 
     fn staging(&self, image: &str) -> (Store, PathBuf) {
-        let mut store = self.store.for_pull(Need::Current);
+        let need = self.store.collector.need_of(image).unwrap_or(Need::Upload);
+        let mut store = self.store.for_pull(need);
         store.secret = scope(image, None);
         let dir = store.entry(UPLOADS, &Digest::of(image.as_bytes()));
         (store, dir)
@@ -197,8 +198,10 @@ async fn store_upload(
     on_io_thread(&io_thread, move || {
         remove_dir(&dir);
         stored?;
-        let held = store.entry(MANIFESTS, &digest).join(HELD_FILE);
-        fs::write(&held, "").map_err(|error| disk_error("write", &held, &error))?;
+        for name in [HELD_FILE, USED_FILE] {
+            let marker = store.entry(MANIFESTS, &digest).join(name);
+            fs::write(&marker, "").map_err(|error| disk_error("write", &marker, &error))?;
+        }
         sync_tree(&store.dir).map(|()| UploadStatus::Stored)
     })
     .await
