@@ -53,6 +53,8 @@ pub struct DiskSpace {
     pub free: Usage,
     /// Replaces the default of [`DiskSpace::reserve`].
     pub reserve_bytes: Option<u64>,
+    /// The `storage.disk_low_bytes` of the machine's manager. Zero unless it is set.
+    pub manager_low_bytes: u64,
 }
 
 impl DiskSpace {
@@ -63,6 +65,7 @@ impl DiskSpace {
         } else {
             (self.total.bytes / 10).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
         };
+        let default = default.max(self.manager_low_bytes.saturating_mul(5) / 4);
         Usage {
             bytes: self.reserve_bytes.unwrap_or(default),
             inodes: (self.total.inodes / 20).min(RESERVE_INODES_MAX),
@@ -249,6 +252,7 @@ mod tests {
             total: bytes(1_000),
             free: bytes(free),
             reserve_bytes: Some(100),
+            manager_low_bytes: 0,
         }
     }
 
@@ -342,9 +346,13 @@ mod tests {
         }
 
         #[test]
-        fn pulls_stop_before_a_manager_refuses_writes(total in SMALL_DISK_BYTES..(1_u64 << 35)) {
-            let low = base::knobs::Knobs::default().disk_low_bytes;
-            let disk = |free| DiskSpace { total: bytes(total), free, reserve_bytes: None };
+        fn pulls_stop_before_a_manager_refuses_writes(
+            total in SMALL_DISK_BYTES..(1_u64 << 35),
+            custom in prop::option::of(1..(1_u64 << 33)),
+        ) {
+            let low = custom.unwrap_or(base::knobs::Knobs::default().disk_low_bytes);
+            let (total, manager_low_bytes) = (bytes(total), custom.unwrap_or(0));
+            let disk = |free| DiskSpace { total, free, reserve_bytes: None, manager_low_bytes };
             prop_assert!(disk(bytes(low + low / 4)).shortfall(Need::Current, 1).bytes > 0);
             prop_assert!(disk(bytes(2 * low)).pressure().bytes > 0);
         }

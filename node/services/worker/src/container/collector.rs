@@ -35,6 +35,7 @@ pub(super) struct Collector {
     dir: PathBuf,
     clock: Clock,
     pub(super) reserve_bytes: Option<u64>,
+    pub(super) manager_low_bytes: u64,
     shared: Arc<Shared>,
 }
 
@@ -74,6 +75,7 @@ impl Collector {
             dir,
             clock,
             reserve_bytes: None,
+            manager_low_bytes: 0,
             shared: Arc::default(),
         }
     }
@@ -118,6 +120,7 @@ impl Collector {
             total: usage(stat.f_blocks, stat.f_files),
             free: usage(stat.f_bavail, stat.f_favail),
             reserve_bytes: self.reserve_bytes,
+            manager_low_bytes: self.manager_low_bytes,
         })
     }
 

@@ -30,8 +30,10 @@ pub(super) struct DiskWatch {
 }
 
 impl ContainerExecutor {
-    /// Sets the free space that pulls leave; `None` derives it from the size of the disk.
-    pub fn with_disk_reserve(mut self, bytes: Option<u64>) -> Self {
+    /// Sets the free space that pulls leave; `None` derives it from the size of the disk and the
+    /// low-space mark of the machine's manager.
+    pub fn with_disk_reserve(mut self, bytes: Option<u64>, manager_low_bytes: u64) -> Self {
+        self.store.collector.manager_low_bytes = manager_low_bytes;
         self.store.collector.reserve_bytes = bytes;
         self
     }
