@@ -122,6 +122,8 @@ pub(super) fn check_removals(old: &ClusterState, new: &ClusterState) -> Result<(
             let is_exclusive = task.needs_lease || task.volumes.iter().any(|mount| !mount.shared);
             !task.state.is_end() && (is_exclusive || worker.status != Status::Down)
         });
+        let is_needed =
+            is_needed || scheduler::standby::last_upload_copy(view, worker.id).is_some();
         let removal = Command::WorkerRemove {
             name: worker.name.clone(),
             force: false,

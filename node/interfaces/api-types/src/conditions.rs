@@ -202,6 +202,10 @@ kinds! {
     /// The service has fewer tasks than it asks for.
     TasksMissing "tasks_missing": Warning Services "TaskWaits",
         ["service is missing tasks", "services are missing tasks"], EXPLAIN;
+    /// An uploaded image of the service has too few copies, and workers fail to make more.
+    ImageCopiesMissing "image_copies_missing": Warning Services "Degraded",
+        ["service lacks copies of its image", "services lack copies of their images"],
+        "free disk space, start a worker that has it, or push it again; see: seaworthy image ls";
     /// The renewal of a route's certificate has failed. The old one is valid for more than a week.
     RenewalFails "renewal_fails": Warning Services "Degraded",
         ["service cannot renew a certificate", "services cannot renew certificates"], EXPLAIN;

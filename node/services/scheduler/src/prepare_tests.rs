@@ -2,7 +2,7 @@
 
 use crate::model::Task;
 use crate::shutdown::tasks_left;
-use crate::standby::upload_at_risk;
+use crate::standby::{last_upload_copy, under_replicated_uploads, upload_at_risk};
 use crate::testing::{SimulatedCluster, spec, with_volume};
 use base::types::{ServiceId, WorkerId};
 use service::Spec;
@@ -257,4 +257,28 @@ fn an_uploaded_image_keeps_three_copies_without_tasks_or_matching_workers() {
     world.readiness = Some(Readiness::Ready);
     world.run(1_000);
     assert!(upload_at_risk(&world.view, second[0]).is_none());
+}
+
+#[test]
+fn missing_and_last_copies_of_an_upload_are_noticed() {
+    let mut world = running(4, spec("web", 0));
+    world.revise(SERVICE, |spec| {
+        spec.image = Some(format!("seaworthy.local/s/web@sha256:{}", "0".repeat(64)));
+    });
+    world.step(250);
+    assert!(under_replicated_uploads(&world.view).is_empty());
+    world.run(1_000);
+    let holders = standbys(&world, 2);
+    world.readiness = Some(Readiness::Failed("the disk is full".to_owned()));
+    for (id, expected) in holders.iter().zip(["2 of 3", "1 of 2", "0 of 1"]) {
+        assert!(last_upload_copy(&world.view, holders[0]).is_none());
+        world.cut(*id, false);
+        world.run(35_000);
+        let found = under_replicated_uploads(&world.view);
+        assert!(found[0].1.starts_with(expected), "{}", found[0].1);
+    }
+    assert!(last_upload_copy(&world.view, holders[0]).is_some());
+    world.readiness = Some(Readiness::Ready);
+    world.run(1_000);
+    assert!(under_replicated_uploads(&world.view).is_empty());
 }

@@ -66,20 +66,72 @@ pub fn upload_at_risk(view: &ClusterView, leaving: WorkerId) -> Option<&Service>
             worker.status == Status::Ready && worker.availability == Availability::Active
         })
     };
-    let mut services = view.services.values().filter(|service| view.runs(service));
-    services.find(|service| {
-        let versions = std::iter::once(&service.current).chain(service.rollback_target());
-        let mut images = versions.filter_map(|known| image_of(service, known.template_version));
+    let at_risk = uploads(view).find(|&(service, image)| {
         let is_copying = service.preparations.iter().any(|known| {
             known.readiness == Readiness::Pending && known.key.worker.iter().any(stays)
         });
-        images.any(|image| {
-            uploaded::stack_of(image.0).is_some() && {
-                let holders = holders(view, service, image);
-                is_copying || holders.contains(&leaving) && !holders.iter().any(stays)
-            }
+        let holders = holders(view, service, image);
+        is_copying || holders.contains(&leaving) && !holders.iter().any(stays)
+    });
+    at_risk.map(|(service, _)| service)
+}
+
+/// A service whose uploaded image is on `worker`, and on no other worker that is up.
+pub fn last_upload_copy(view: &ClusterView, worker: WorkerId) -> Option<&Service> {
+    let found = uploads(view).find(|&(service, image)| {
+        let mut holders = holders(view, service, image);
+        holders.remove(&worker) && !holders.iter().any(|id| is_up(view, *id))
+    });
+    found.map(|(service, _)| service)
+}
+
+/// The services whose uploaded image lacks copies because copying fails, each with a description.
+/// A copy in progress is no problem, and neither is a small cluster.
+pub fn under_replicated_uploads(view: &ClusterView) -> Vec<(&Service, String)> {
+    let lacking = uploads(view).filter_map(|(service, image)| {
+        let failures = Vec::from_iter(service.preparations.iter().filter_map(|known| {
+            let (worker, error) = (known.key.worker?, known.readiness.error()?);
+            let is_copy =
+                known.key.slot.is_none() && image_of(service, known.key.version) == Some(image);
+            (is_copy && is_up(view, worker)).then_some((worker, error))
+        }));
+        let &(worker, error) = failures.first()?;
+        let mut holders = holders(view, service, image);
+        holders.retain(|id| is_up(view, *id) && failures.iter().all(|(failed, _)| failed != id));
+        let (count, worker) = (holders.len(), view.worker_name(worker));
+        let wanted = UPLOADED_COPIES.min(count + failures.len());
+        let is_current = service.current.spec.image.as_deref() == Some(image.0);
+        let which = if is_current {
+            "image"
+        } else {
+            "rollback image"
+        };
+        let text = format!("{count} of {wanted} copies of its uploaded {which}; {worker}: {error}");
+        (count < wanted).then_some((service, text))
+    });
+    let mut lacking = Vec::from_iter(lacking);
+    lacking.dedup_by_key(|(service, _)| service.id);
+    lacking
+}
+
+/// The uploaded images of current and rollback versions.
+fn uploads(view: &ClusterView) -> impl Iterator<Item = (&Service, Image<'_>)> {
+    let services = view.services.values();
+    services
+        .filter(move |service| view.runs(service) && !service.removing)
+        .flat_map(|service| {
+            let versions = std::iter::once(&service.current).chain(service.rollback_target());
+            versions.filter_map(move |known| {
+                Some((service, image_of(service, known.template_version)?))
+            })
         })
-    })
+        .filter(|(_, image)| uploaded::stack_of(image.0).is_some())
+}
+
+fn is_up(view: &ClusterView, id: WorkerId) -> bool {
+    view.workers
+        .get(&id)
+        .is_some_and(|worker| worker.status != Status::Down)
 }
 
 /// All standby copies that `service` should have now.

@@ -55,7 +55,15 @@ impl ClusterState {
             let reason = "the machine, which may still run tasks with volumes or leases; if it is \
                           certainly dead, use `node rm --force`";
             let is_exclusive = tasks.any(|task| task.is_single_writer() || task.needs_lease);
-            return is_exclusive.then(|| reason.to_owned());
+            if is_exclusive {
+                return Some(reason.to_owned());
+            }
+            let service = scheduler::standby::last_upload_copy(&self.fleet.view, worker.id)?;
+            return Some(format!(
+                "the machine, which has the last copy of an image of {}; push it again, or use \
+                 `node rm --force`",
+                service.current.spec.name
+            ));
         }
         if tasks.next().is_some() {
             return Some("its tasks to move".to_owned());

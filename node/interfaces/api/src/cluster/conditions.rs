@@ -351,6 +351,10 @@ fn of_all_but_task_counts(
     if crash_loops::are_reported(api) {
         found.extend(crash_loops::of_services(cluster, api.handle.log_time_ms()));
     }
+    for (service, copies) in scheduler::standby::under_replicated_uploads(&cluster.fleet.view) {
+        let name = &service.current.spec.name;
+        found.push(Kind::ImageCopiesMissing.of(name, format!("service {name} has {copies}")));
+    }
     found.extend(certificates::conditions(
         &cluster.fleet,
         api.clock.wall_ms(),

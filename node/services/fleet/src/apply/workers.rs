@@ -266,6 +266,17 @@ impl Fleet {
             );
             return refuse(Refusal::Conflict, message);
         }
+        if !force
+            && at.feature_level >= base::feature_level::V0_2
+            && let Some(service) = scheduler::standby::last_upload_copy(&self.view, id)
+        {
+            let message = format!(
+                "worker {name} may have the last copy of an uploaded image of {}: let another \
+                 worker copy it, push it again, or lose it with `node rm --force {name}`",
+                service.current.spec.name
+            );
+            return refuse(Refusal::Conflict, message);
+        }
         let tasks: Vec<TaskId> = tasks.map(|task| task.id).collect();
         for task in tasks {
             if let Some(task) = self.view.tasks.get_mut(&task) {
