@@ -261,7 +261,14 @@ enum HasNewFields {
 impl Command {
     /// Whether a leader accepts it below its low-water mark. Failovers, rollbacks and deletions
     /// must go on, and add little: the history of tasks and versions is bounded.
-    pub fn is_allowed_on_full_disk(&self) -> bool {
+    pub fn is_allowed_on_full_disk(&self, fleet: &crate::Fleet) -> bool {
+        // A rollback to an explicit version.
+        if let Command::ServicePut { spec, .. } = self
+            && let Some(service) = fleet.service(&spec.name)
+        {
+            let mut kept = fleet.specs.range((service.id, 0)..=(service.id, u64::MAX));
+            return kept.any(|(_, earlier)| service.restored(earlier) == *spec);
+        }
         matches!(
             self,
             Command::Plan { .. }
@@ -354,4 +361,19 @@ pub struct WorkerRegistration {
     /// the id, so those on the lost disk end.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_new_id: bool,
+}
+
+#[test]
+fn a_full_disk_accepts_a_kept_version_but_no_new_one() {
+    let (mut fleet, id) = (crate::Fleet::default(), ServiceId(1));
+    let service = scheduler::model::Service::new(id, Spec::new("web", &["current"]));
+    fleet.view.services.insert(id, service);
+    fleet
+        .specs
+        .insert((id, 1), Spec::new("web", &["kept"]).into());
+    let allowed = [("web", "kept"), ("web", "new"), ("db", "kept")].map(|(name, program)| {
+        let (spec, condition) = (Spec::new(name, &[program]), PutCondition::None);
+        Command::ServicePut { spec, condition }.is_allowed_on_full_disk(&fleet)
+    });
+    assert_eq!(allowed, [true, false, false]);
 }

@@ -455,7 +455,8 @@ impl Control {
             return responder.fail(error);
         }
         if host.disk.read_only
-            && !(is_allowed_when_full(&command) && host.has_reserve_space(CONTROL_GROUP))
+            && !(is_allowed_when_full(&command, &self.shared.cluster.cluster())
+                && host.has_reserve_space(CONTROL_GROUP))
         {
             let missing = host.disk.missing.div_ceil(1 << 20);
             let reason = format!(
@@ -595,7 +596,7 @@ fn prepare_forward(level: &FeatureLevel, ask: &mut PeerRequest) -> Result<(), Er
 /// Commands that a leader accepts although its disk is nearly full: they free space, or keep the
 /// leases of active clients, or fence this site. Partitions need leaders to be read, and to remove
 /// old records. A client opens a session before it deletes or compacts; their number is limited.
-fn is_allowed_when_full(command: &Command) -> bool {
+fn is_allowed_when_full(command: &Command, cluster: &state::ClusterState) -> bool {
     use topics::Command::{BrokerRegister, PartitionsBehind, PartitionsLead, ReplicasRemoved};
     use topics::Command::{BrokerUpdate, ReplicasDeleted, ShareHold, TopicRemove, TopicSet};
     if let Some(Op::Cluster(command)) = &command.op {
@@ -608,7 +609,7 @@ fn is_allowed_when_full(command: &Command) -> bool {
             return true;
         }
         if let Ok(state::ClusterCommand::Fleet(command)) = &command {
-            return command.is_allowed_on_full_disk();
+            return command.is_allowed_on_full_disk(&cluster.fleet);
         }
         // Like the removal of a worker, that of a machine lets its tasks fail over.
         if let Ok(state::ClusterCommand::Control(state::ControlCommand::MachineUpdate { .. })) =
@@ -702,10 +703,11 @@ mod tests {
             ..Txn::default()
         };
         let is_allowed = |step| {
-            is_allowed_when_full(&Command {
+            let command = Command {
                 op: Some(Op::Txn(txn(TxnStep::Txn(txn(step))))),
                 ..Command::default()
-            })
+            };
+            is_allowed_when_full(&command, &state::ClusterState::default())
         };
         assert!(is_allowed(TxnStep::Delete(Delete::default())));
         assert!(!is_allowed(TxnStep::Put(Put::default())));
