@@ -20,9 +20,17 @@ impl Fleet {
         let Some(worker) = worker.filter(|_| self.view.is_standby) else {
             return Vec::new();
         };
-        let (mut pulls, holders) = (BTreeMap::new(), ImageHolders::new(&self.view));
+        let mut pulls = BTreeMap::<&String, Option<&String>>::new();
+        let holders = ImageHolders::new(&self.view);
         for service in self.view.services.values() {
             let spec = &service.current.spec;
+            // Any worker may have received an upload. Its pull only finds and keeps that copy.
+            if let Some(image) = &spec.image
+                && service::uploaded::stack_of(image).is_some()
+            {
+                pulls.extend(worker.containers.then_some((image, None)));
+                continue;
+            }
             let is_prepared = spec.standby == Standby::Prepared && !service.removing;
             let image = spec.image.as_ref().filter(|_| is_prepared);
             if let Some(image) = image.filter(|_| holders.contains(service, worker)) {

@@ -59,6 +59,17 @@ fn problem(
     reports: &Reports,
 ) -> Option<String> {
     let spec = &service.current.spec;
+    let is_upload = |image: &&String| service::uploaded::stack_of(image).is_some();
+    if let Some(image) = spec.image.as_ref().filter(is_upload)
+        && !reports
+            .values()
+            .flatten()
+            .any(|results| results.get(image) == Some(&Ok(())))
+    {
+        let why = "it cannot start here, because built and pushed images are not copied between \
+                   sites: use a registry, or run `image push` against this site too";
+        return Some(why.to_owned());
+    }
     if spec.standby == Standby::Cold {
         return None;
     }
@@ -74,7 +85,8 @@ fn problem(
         let (running, desired) = (info.updated_tasks, info.desired_tasks);
         return (running < desired).then(|| format!("{running} of {desired} tasks run"));
     }
-    let image = spec.image.as_ref()?;
+    // Workers fetch an upload from each other.
+    let image = spec.image.as_ref().filter(|image| !is_upload(image))?;
     workers.retain(|worker| holders.contains(service, worker));
     if workers.is_empty() && spec.replicas > 0 {
         return Some(
@@ -142,5 +154,21 @@ mod tests {
             });
         let lacks = |why| Some(format!("1 of 2 workers lack the image; w2: {why}"));
         assert_eq!(problems, [lacks("not pulled yet"), lacks("denied"), None]);
+    }
+
+    #[test]
+    fn even_a_cold_service_needs_its_upload_on_the_standby() {
+        let (mut spec, image) = (service::Spec::new("web", &[]), "seaworthy.local/s/web");
+        (spec.image, spec.standby) = (Some(image.to_owned()), Standby::Cold);
+        let (service, fleet) = (
+            Service::new(base::types::ServiceId(1), spec),
+            Fleet::default(),
+        );
+        for result in [Err(String::new()), Ok(())] {
+            let results = PullResults::from([(image.to_owned(), result.clone())]);
+            let reports = Reports::from([(WorkerId(1), Ok(results))]);
+            let found = problem(&fleet, &ImageHolders::new(&fleet.view), &service, &reports);
+            assert_eq!(found.is_some(), result.is_err());
+        }
     }
 }
