@@ -142,7 +142,10 @@ fn request(fleet: &Fleet, service: &Service, known: &Preparation) -> Option<Prep
         });
         task = Some(future);
     }
-    let credentials = spec.container.registry_secret.as_ref().map(unsealed);
+    // An upload needs no registry, and also goes to workers that may not run the service.
+    let owner = spec.image.as_deref().and_then(service::uploaded::stack_of);
+    let secret = spec.container.registry_secret.as_ref();
+    let credentials = secret.filter(|_| owner.is_none()).map(unsealed);
     Some(PreparationRequest {
         id: PreparationId {
             service: service.id,
