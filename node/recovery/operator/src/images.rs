@@ -1,6 +1,6 @@
 //! Uploads images to the cluster, and reads them back, part by part.
 
-use crate::local;
+use crate::{fill_part, local};
 use api_types::Call;
 use api_types::images::{PushAnswer, PushRequest};
 use api_types::operations::{PushImage, ReadImage, WriteImageLayer};
@@ -10,7 +10,6 @@ use base64::engine::general_purpose::STANDARD;
 use client::remote::{Error, Remote};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use worker_protocol::volume::PART_BYTES_MAX;
 
 /// Long enough for an election, or for several silent workers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -86,12 +85,9 @@ impl Upload {
     }
 
     pub async fn write(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
-        while let Some((front, rest)) = bytes.split_at_checked(PART_BYTES_MAX - self.buffer.len()) {
-            self.buffer.extend_from_slice(front);
+        while fill_part(&mut self.buffer, &mut bytes) {
             self.send(false).await?;
-            bytes = rest;
         }
-        self.buffer.extend_from_slice(bytes);
         Ok(())
     }
 

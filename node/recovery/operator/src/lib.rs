@@ -15,6 +15,7 @@ pub mod verify;
 pub mod volumes;
 
 use client::remote::Error;
+use worker_protocol::volume::PART_BYTES_MAX;
 
 /// Gets a message, without a newline, whenever a long procedure has something to say.
 pub type Progress<'a> = &'a (dyn Fn(&str) + Sync);
@@ -22,4 +23,12 @@ pub type Progress<'a> = &'a (dyn Fn(&str) + Sync);
 /// An error on this machine, without a hint.
 fn local(error: impl std::fmt::Display) -> Error {
     Error::local(error.to_string(), "")
+}
+
+/// Moves as much as fits from the front of `bytes` to `part`. Returns whether the part is full.
+fn fill_part(part: &mut Vec<u8>, bytes: &mut &[u8]) -> bool {
+    let (front, rest) = bytes.split_at(bytes.len().min(PART_BYTES_MAX - part.len()));
+    part.extend_from_slice(front);
+    *bytes = rest;
+    part.len() == PART_BYTES_MAX
 }

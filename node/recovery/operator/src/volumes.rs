@@ -1,6 +1,6 @@
 //! Exports and imports of volumes, part by part.
 
-use crate::local;
+use crate::{fill_part, local};
 use api_types::operations::{
     CancelTransfer, ReadExport, ShowVolume, StartExport, StartImport, WriteImport,
 };
@@ -12,7 +12,6 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::remote::{Error, Remote};
 use std::time::Duration;
-use worker_protocol::volume::PART_BYTES_MAX;
 
 /// Timeout of a request, at least: long enough for an election, and for the sync of a copy.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -124,12 +123,9 @@ impl Import {
     }
 
     pub async fn write(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
-        while let Some((front, rest)) = bytes.split_at_checked(PART_BYTES_MAX - self.buffer.len()) {
-            self.buffer.extend_from_slice(front);
+        while fill_part(&mut self.buffer, &mut bytes) {
             self.send(false).await?;
-            bytes = rest;
         }
-        self.buffer.extend_from_slice(bytes);
         Ok(())
     }
 
