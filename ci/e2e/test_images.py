@@ -84,6 +84,8 @@ def test_pulls_make_room_and_a_full_disk_still_rolls_back_and_deletes(cluster):
     until("health names the cause", lambda: cause in machine.try_cli("cluster health")[1])
     cluster.cli("service rollback t-app --wait")
     assert inside(cluster, "cat version") == "9"
+    cluster.cli("service rollback t-app --to 10 --wait")
+    assert inside(cluster, "cat version") == "10"
     cluster.cli("stack rm t")
 
 

@@ -112,7 +112,7 @@ pub(crate) async fn follow_address(worker_dir: &Path, listen: &str) -> Result<()
 
 /// The low-space mark of the manager beside `worker_dir`, if an operator has set one.
 pub(crate) fn manager_low_bytes(worker_dir: &Path) -> Option<u64> {
-    let text = std::fs::read_to_string(worker_dir.with_file_name("node.toml")).ok()?;
+    let text = fs::read_to_string(worker_dir.with_file_name("node.toml")).ok()?;
     let sources = base::config::Sources {
         file: Some((String::new(), text)),
         ..Default::default()
