@@ -6,6 +6,7 @@
 use super::operator::NoJournal;
 use super::{Cluster, NodeKind, ProcessName, configs, get_shared, locked, set_shared};
 use crate::env::net::Owner;
+use crate::planted::MachineBug;
 use crate::trace::Level;
 use access::TokenRole;
 use base::config::load::{Sources, load};
@@ -65,6 +66,11 @@ impl Cluster {
 
 /// Call it in the worker's process.
 pub(crate) fn spawn_agent(cluster: &Cluster, name: &str) {
+    if MachineBug::JoinedWithoutAgent.is_in(&cluster.plan)
+        && (1..=cluster.plan.workers).all(|number| name != format!("n{number}"))
+    {
+        return;
+    }
     let mut host = SimHost::new(cluster, name);
     drop(madsim::task::spawn(async move {
         let (env, tasks, dir) = (host.env(Owner::Worker), TaskGroup::default(), host.dir());
@@ -232,6 +238,10 @@ impl Host for SimHost {
 
     fn stop<'a>(&'a mut self, role: TokenRole, _: &'a Record) -> BoxFuture<'a, Result<(), Error>> {
         let (cluster, process) = (self.cluster.clone(), self.process(role));
+        if process.kind == NodeKind::Worker && MachineBug::RemovedKeepsRunning.is_in(&cluster.plan)
+        {
+            return Box::pin(async { Ok(()) });
+        }
         if let Some(machine) = cluster.machine(&process.kind.on(&self.name)) {
             machine.begin_shutdown();
         }

@@ -28,7 +28,7 @@ use crate::oracle::fleet::FleetObserver;
 use crate::oracle::frames;
 use crate::oracle::idle::Resources;
 use crate::oracle::webhooks::Receiver;
-use crate::planted::{BugInjector, SharedExecutor};
+use crate::planted::{BugInjector, MachineBug, SharedExecutor};
 use crate::run::plan::Plan;
 use crate::trace::timeline::State;
 use crate::trace::{Level, Recorder};
@@ -100,7 +100,11 @@ impl Cluster {
         let home =
             (plan.workers > 0).then(|| Arc::new(executor.create_node().name("tasks").build()));
         let cluster = Cluster {
-            receiver: Receiver::new(recorder.clone(), world.stream("webhooks")),
+            receiver: Receiver::new(
+                recorder.clone(),
+                world.stream("webhooks"),
+                MachineBug::of(plan),
+            ),
             world,
             nodes: Arc::default(),
             disabled: Arc::default(),
@@ -108,7 +112,7 @@ impl Cluster {
             executor,
             injector,
             observer: (plan.workers > 0).then(|| FleetObserver::new(recorder.clone())),
-            process_log: ProcessLog::new(recorder.clone(), plan.knobs.worker_lease),
+            process_log: ProcessLog::new(recorder.clone(), plan),
             calls: CallLog::default(),
             traffic: crate::traffic::Traffic::new(recorder.clone()),
             tasks_node: home,
@@ -216,7 +220,7 @@ impl Cluster {
                 let tell = |running: &server::Running| {
                     resources.set_budget(&place, &running.budget);
                     acme.inspect(|acme| running.order_certificates(Arc::clone(acme)));
-                    bucket.attach(running);
+                    bucket.attach(running, &plan);
                     if let Some(receiver) = receiver {
                         running.notify_webhooks(Arc::new(receiver));
                     }

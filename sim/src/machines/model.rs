@@ -32,7 +32,10 @@ impl Model {
     pub(super) fn check_restored(&self, cluster: &Cluster, is_idle: bool) -> Result<(), Failure> {
         let (workers, wanted) = (cluster.worker_names(), &self.machines);
         if !workers.iter().eq(wanted) {
-            return Err(failure!("machines_differ: {workers:?} run, not {wanted:?}"));
+            return Err(failure!(
+                Machines,
+                "machines_differ: {workers:?} run, not {wanted:?}"
+            ));
         }
         let voters = self.check_managers(cluster)?;
         let state = newest(cluster);
@@ -68,12 +71,16 @@ impl Model {
             let found = crate::oracle::checks::describe_disagreement(cluster);
             let count = self.manager_count;
             return Err(failure!(
+                Machines,
                 "managers_not_restored: not {count} voters: {found}"
             ));
         }
         let has_key = |name: &str| cluster.hosts.with(name, |host| host.api_key.is_some());
         match names.iter().find(|name| !has_key(name)) {
-            Some(name) => Err(failure!("managers_not_restored: {name} has no API key")),
+            Some(name) => Err(failure!(
+                Machines,
+                "managers_not_restored: {name} has no API key"
+            )),
             None => Ok(ids),
         }
     }
@@ -92,7 +99,10 @@ impl Model {
             let result = client.call(Call::<ListNodes>::new()).await.map(drop);
             tasks.stop().await;
             if !matches!(&result, Err(error) if error.code == Code::Forbidden) {
-                return Err(failure!("key_not_revoked: that of {name} gets {result:?}"));
+                return Err(failure!(
+                    Machines,
+                    "key_not_revoked: that of {name} gets {result:?}"
+                ));
             }
             let probe = "the API key of a former manager was refused";
             cluster.recorder.sometimes(probe);
@@ -120,7 +130,10 @@ async fn check_list(cluster: &Cluster) -> Result<(), Failure> {
     found.sort();
     expected.sort();
     if found != expected {
-        return Err(failure!("node_list_differs: {found:?}, not {expected:?}"));
+        return Err(failure!(
+            Machines,
+            "node_list_differs: {found:?}, not {expected:?}"
+        ));
     }
     let managers = cluster.manager_names();
     for node in nodes.iter().filter(|node| node.role == NodeRole::Worker) {
@@ -128,6 +141,7 @@ async fn check_list(cluster: &Cluster) -> Result<(), Failure> {
         let label = node.worker.as_ref().and_then(|it| it.labels.get(key));
         if label.is_some_and(|label| label == value) != managers.contains(&node.name) {
             return Err(failure!(
+                Machines,
                 "node_list_differs: {} has the role {label:?}",
                 node.name
             ));

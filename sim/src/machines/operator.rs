@@ -294,7 +294,10 @@ impl Operator {
     async fn wait_until_stopped(&mut self, name: &str) -> Result<(), Failure> {
         within(STEP_MAX, async || {
             if self.cluster.all_names().iter().any(|other| other == name) {
-                return Err(failure!("stays_out: {name} was removed, and still runs"));
+                return Err(failure!(
+                    Machines,
+                    "stays_out: {name} was removed, and still runs"
+                ));
             }
             Ok(())
         })

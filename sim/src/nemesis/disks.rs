@@ -1,6 +1,7 @@
 //! Disk faults.
 
 use super::{Faults, nanos};
+use crate::planted::MachineBug;
 use crate::trace::timeline::FaultKind;
 use rand::Rng;
 use scenarios::Crash;
@@ -116,6 +117,8 @@ impl Faults {
             reason = "a few megabytes"
         )]
         let left = (left_kb.max(0.0) * 1024.0) as u64;
+        let has_reserve = !MachineBug::NoReserve.is_in(&self.cluster.plan);
+        let left = if has_reserve { left } else { 0 };
         let before: Vec<(String, u64)> = names
             .iter()
             .map(|name| (name.clone(), disk(name).capacity()))

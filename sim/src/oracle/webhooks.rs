@@ -10,6 +10,7 @@
 
 use super::health;
 use crate::cluster::{Cluster, locked, operator};
+use crate::planted::MachineBug;
 use crate::run::ending::{Attempt, Ending, Workload, eventually};
 use crate::run::report::Report;
 use crate::trace::{Level, Recorder};
@@ -39,6 +40,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct Receiver {
     recorder: Recorder,
     inbox: Arc<Mutex<Inbox>>,
+    bug: Option<MachineBug>,
 }
 
 struct Inbox {
@@ -62,7 +64,7 @@ struct Situation {
 }
 
 impl Receiver {
-    pub(crate) fn new(recorder: Recorder, rng: Salted) -> Self {
+    pub(crate) fn new(recorder: Recorder, rng: Salted, bug: Option<MachineBug>) -> Self {
         let inbox = Inbox {
             rng,
             alerts: BTreeMap::new(),
@@ -74,6 +76,7 @@ impl Receiver {
         Receiver {
             recorder,
             inbox: Arc::new(Mutex::new(inbox)),
+            bug,
         }
     }
 
@@ -108,7 +111,11 @@ impl Receiver {
 
 impl Sender for Receiver {
     fn post(&self, url: &str, payload: Payload) -> BoxFuture<'static, Result<u16, String>> {
+        if self.bug == Some(MachineBug::SentTwice) {
+            self.receive(url, &payload.body);
+        }
         match self.receive(url, &payload.body) {
+            Some(_) if self.bug == Some(MachineBug::StatusIgnored) => Box::pin(async { Ok(200) }),
             Some(status) => Box::pin(async move { Ok(status) }),
             None => Box::pin(std::future::pending()),
         }
@@ -134,6 +141,7 @@ impl Inbox {
             && !self.may_repeat(&kind, previous)
         {
             recorder.fail(failure!(
+                Webhooks,
                 "notification_repeated: {kind}, last sent at {previous:.1?}"
             ));
         }
@@ -172,6 +180,7 @@ impl Inbox {
         if has_leader != (now - self.heartbeat_at < REPORT_MAX) {
             let last = self.heartbeat_at;
             return Err(failure!(
+                Webhooks,
                 "heartbeat_wrong: the last was at {last:.1?}, in {situation:?}"
             ));
         }
@@ -185,6 +194,7 @@ impl Inbox {
                 return Ok(());
             }
             Err(failure!(
+                Webhooks,
                 "outage_not_reported: no {kind} since {since:.1?}, in {situation:?}"
             ))
         };
@@ -278,7 +288,7 @@ impl Workload for Webhooks {
             }
             // Each attempt lets all other workloads settle again.
             sleep(RECORD_TIME).await;
-            Err(failure!("alert_not_resolved: {firing:?}"))
+            Err(failure!(Webhooks, "alert_not_resolved: {firing:?}"))
         })
     }
 

@@ -23,6 +23,7 @@ mod executor;
 mod injector;
 mod kafka_bugs;
 mod kafka_proxy;
+mod machine_bugs;
 mod partition_bugs;
 mod partition_files;
 mod peer_proxy;
@@ -41,6 +42,7 @@ use worker_bugs::WORKER_BUGS;
 
 pub use executor::SharedExecutor;
 pub use injector::BugInjector;
+pub(crate) use machine_bugs::MachineBug;
 
 use scenarios::{Checker, Expectation};
 use serde::{Deserialize, Serialize};
@@ -83,6 +85,8 @@ enum Injection {
     Access(crate::access::AccessBug),
     /// `cluster what-if` gets other labels or another question.
     WhatIf(crate::workers::what_if::WhatIfBug),
+    /// A machine's host, disk or image store, or a service outside, makes a mistake.
+    Machine(MachineBug),
     /// Syncs of a worker's state file succeed, but do nothing.
     UnsyncedWorkerFile,
     /// The same for the files of a volume that has moved.
@@ -157,6 +161,7 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
         .chain(&what_if_bugs::WHAT_IF_BUGS)
         .chain(&KAFKA_BUGS)
         .chain(&partition_bugs::PARTITION_BUGS)
+        .chain(machine_bugs::MACHINE_BUGS)
 }
 
 /// Bugs of managers: log, store, and connections to peers and clients.

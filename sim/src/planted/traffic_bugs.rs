@@ -17,6 +17,15 @@ impl PlantedBug {
 
 pub(super) static TRAFFIC_BUGS: &[Bug] = &[
     Bug {
+        name: "builtin-shared-by-name",
+        description: "built-in services with the same name share their data across stacks",
+        injected_how: "proxy: those of the first stack take the place of all others",
+        injection: Injection::Traffic(TrafficBug::SharedBuiltins),
+        scenarios: &["builtin"],
+        checkers: &[Checker::StackIsolation],
+        crash_mode: None,
+    },
+    Bug {
         name: "renewal-not-served",
         description: "a renewed certificate does not reach the proxies",
         injected_how: "proxy: its table keeps the first certificate",

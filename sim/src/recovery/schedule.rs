@@ -6,7 +6,9 @@ use super::storage::{MemoryStorage, entries};
 use super::{run, run_until};
 use crate::cluster::locked;
 use crate::cluster::shell::STORAGE;
+use crate::planted::MachineBug;
 use crate::run::ending::eventually;
+use crate::run::plan::Plan;
 use madsim::time::sleep;
 use rand::Rng;
 use scenarios::{Failure, failure};
@@ -23,7 +25,10 @@ const KEY: &str = "key-of-the-bucket";
 pub(crate) struct Bucket(Arc<Mutex<Option<MemoryStorage>>>);
 
 impl Bucket {
-    pub(crate) fn attach(&self, manager: &server::Running) {
+    pub(crate) fn attach(&self, manager: &server::Running, plan: &Plan) {
+        if MachineBug::ScheduleNotResumed.is_in(plan) && self.get().is_some() {
+            return;
+        }
         let bucket = self.clone();
         manager.run_backups(Arc::new(move |_, variables| {
             let has_key = variables.get(KEY_VARIABLE).is_some_and(|key| key == KEY);
@@ -122,7 +127,7 @@ impl Schedule {
                 return Ok(());
             }
             Err(failure!(
-                RestoreComplete,
+                ScheduledBackups,
                 "the schedule keeps {backups:?}, not {keep} backups after entry {applied}"
             ))
         })

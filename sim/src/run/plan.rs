@@ -172,11 +172,11 @@ impl Plan {
         // A sweep runs the same few seeds of every scenario. Each must get other settings.
         rng.set_stream(xxhash_rust::xxh3::xxh3_64(scenario.name.as_bytes()));
         let mut drawn = Plan::draw(scenario, seed, &mut rng);
-        if planted_bug.is_none() {
-            crate::access::apply_override(&mut drawn);
-        } else {
-            // Bugs are planted on the first machines, which must stay.
-            drawn.machine_operations.clear();
+        match planted_bug {
+            None => crate::access::apply_override(&mut drawn),
+            Some(planted) if planted.bug.scenarios.contains(&"machine-operations") => {}
+            // Other bugs are planted on the first machines, which must stay.
+            Some(_) => drawn.machine_operations.clear(),
         }
         let added = planted_bug.and_then(PlantedBug::expectation);
         drawn.scenario.expect.extend(added);

@@ -124,9 +124,10 @@ impl App {
         for (found, acknowledged) in [(keys, &self.keys), (records, &self.records)] {
             let own = format!("{}:", self.stack);
             if let Some(other) = found.iter().find(|value| !value.starts_with(&own)) {
-                self.cluster
-                    .recorder
-                    .fail(failure!("builtin_shared: {own} reads {other}"));
+                self.cluster.recorder.fail(failure!(
+                    StackIsolation,
+                    "builtin_shared: {own} reads {other}"
+                ));
             }
             if let Some(lost) = acknowledged.borrow().difference(&found).next() {
                 return Err(failure!("builtin_lost: {lost}"));
@@ -205,6 +206,7 @@ impl App {
         let all: MetadataResponse = call(&mut stream, METADATA, &request).await?;
         if all.topics.len() > 1 || all.topics.first()?.name.as_deref() != Some(TOPIC) {
             self.cluster.recorder.fail(failure!(
+                StackIsolation,
                 "builtin_shared: {} sees {:?}",
                 self.stack,
                 all.topics

@@ -13,7 +13,8 @@ use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 use workloads::stacks::is_own;
 
-/// Replaces some images of a Compose file by uploads, as `apply` does after a build.
+/// Replaces some images of a Compose file by uploads, as `apply` does after a build. Others get a
+/// digest, so that workers may fetch them from each other.
 pub(super) fn upload(cluster: &Cluster, stack: &str, file: String) -> String {
     // Simulated images have no layers that a backup could read.
     let (plan, hosts) = (&cluster.plan, cluster.worker_names());
@@ -23,6 +24,9 @@ pub(super) fn upload(cluster: &Cluster, stack: &str, file: String) -> String {
     // Fewer than in reality, so that three workers have something to copy.
     let copies = if plan.changes_machines() { 3 } else { 1 };
     let parts = file.split('"').map(|part| {
+        if let Some(revision) = part.strip_prefix("sim:400-") {
+            return format!("{part}@sha256:{revision:0>64}");
+        }
         let Some(revision) = part.strip_prefix("sim:50-") else {
             return part.to_owned();
         };
@@ -95,7 +99,7 @@ impl Stops {
             {
                 if task.desired == Desired::Stop {
                     return Err(failure!(
-                        Serving,
+                        Prepared,
                         "stopped_before_ready: task {id} must stop, but {image} is not pulled yet"
                     ));
                 }
@@ -141,6 +145,16 @@ pub(super) fn check_standbys(view: &ClusterView, images: &Images) -> Result<(), 
             let Some(image) = &version.spec.image else {
                 continue;
             };
+            for task in tasks.iter().filter(|task| task.is_available()) {
+                if let Some(host) = task.worker.map(|id| view.worker_name(id))
+                    && !images.has(&host, image)
+                {
+                    return Err(failure!(
+                        ImageCopies,
+                        "image_collected: {host} runs {image}"
+                    ));
+                }
+            }
             if service::uploaded::stack_of(image).is_some() {
                 check_upload(view, image, images)?;
                 continue;
@@ -156,11 +170,12 @@ pub(super) fn check_standbys(view: &ClusterView, images: &Images) -> Result<(), 
                 .filter(|worker| !hosts.contains(&worker.id) && need.is_eligible(worker).is_ok());
             let wanted = others.clone().count().min(2);
             let found = others
-                .filter(|worker| images.has(&worker.name, image))
+                .map(|worker| worker.name.as_str())
+                .filter(|host| images.has(host, image) || images.was_displaced(host, image))
                 .count();
             if found < wanted {
                 return Err(failure!(
-                    Converged,
+                    ImageCopies,
                     "no_standby_image: {found} of {wanted} other workers have {image} of {name}"
                 ));
             }
@@ -177,7 +192,7 @@ fn check_upload(view: &ClusterView, image: &str, images: &Images) -> Result<(), 
         .count();
     if found < view.workers.len().min(3) {
         return Err(failure!(
-            Converged,
+            ImageCopies,
             "too_few_copies: {found} workers have {image}"
         ));
     }

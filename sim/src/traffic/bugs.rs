@@ -33,6 +33,8 @@ pub enum TrafficBug {
     ShortIdle,
     /// Published ports lead to the target of the route.
     WrongTarget,
+    /// All stacks reach the built-in services of the first one.
+    SharedBuiltins,
 }
 
 impl TrafficBug {
@@ -52,6 +54,9 @@ impl TrafficBug {
     pub(super) fn falsify(self, table: &mut Table, before: &Table) {
         if self == TrafficBug::KeptCertificate {
             table.certificates.extend(before.certificates.clone());
+        }
+        if self == TrafficBug::SharedBuiltins {
+            share_builtins(table);
         }
         for service in table.services.values_mut() {
             let limits = &mut service.limits;
@@ -82,4 +87,20 @@ impl TrafficBug {
             }
         }
     }
+}
+
+fn share_builtins(table: &mut Table) {
+    let builtins = table
+        .services
+        .values()
+        .filter(|service| !service.managers.is_empty());
+    let first = builtins.clone().find_map(|service| service.stack.clone());
+    let networks = Vec::from_iter(builtins.flat_map(|service| service.networks.clone()));
+    table.services.retain(|_, service| {
+        if service.managers.is_empty() {
+            return true;
+        }
+        service.networks.extend(networks.iter().cloned());
+        service.stack == first
+    });
 }

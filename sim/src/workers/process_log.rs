@@ -3,6 +3,8 @@
 use super::images::Images;
 use super::secrets::SecretChecker;
 use super::volume_data::VolumeData;
+use crate::planted::MachineBug;
+use crate::run::plan::Plan;
 use crate::trace::{Level, Recorder};
 use base::types::TaskId;
 use scenarios::{Failure, Trigger, failure};
@@ -36,8 +38,8 @@ pub struct ProcessLog {
 }
 
 impl ProcessLog {
-    /// An empty log, for workers that are granted leases of this length.
-    pub fn new(recorder: Recorder, lease: Duration) -> Self {
+    pub fn new(recorder: Recorder, plan: &Plan) -> Self {
+        let lease = plan.knobs.worker_lease;
         ProcessLog {
             processes: Arc::default(),
             launches: Arc::default(),
@@ -45,7 +47,7 @@ impl ProcessLog {
             lease: lease + lease / DRIFT,
             capacities: Arc::default(),
             secrets: SecretChecker::new(recorder.clone()),
-            images: Images::default(),
+            images: Images::new(recorder.clone(), MachineBug::of(plan)),
             volumes: VolumeData::new(recorder.clone()),
             recorder,
         }

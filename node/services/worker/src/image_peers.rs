@@ -38,7 +38,7 @@ pub struct ImagePeers {
 }
 
 impl ImagePeers {
-    pub(crate) fn holders(&self, image: &str, secret: Option<&str>) -> Vec<Holder> {
+    pub fn holders(&self, image: &str, secret: Option<&str>) -> Vec<Holder> {
         let mut sources = lock(&self.sources).clone();
         let is_upload = service::uploaded::stack_of(image).is_some();
         sources.retain(|own| {
@@ -54,7 +54,7 @@ impl ImagePeers {
 
 /// A registry with a single image, whose layers are uncompressed and named by their diff ids.
 #[derive(Clone)]
-pub(crate) struct Holder {
+pub struct Holder {
     peers: ImagePeers,
     pub(crate) source: ImageSource,
 }
