@@ -1,7 +1,7 @@
 //! A standby claims to have everything that is older than its lag. [`watch`] checks that under
 //! load, before later writes hide a mistake. [`Expected`] checks it when the primary is idle.
 
-use super::{manager, objects};
+use super::{leader, manager, objects, user_secrets};
 use crate::cluster::Cluster;
 use crate::cluster::operator::{HOST, NoJournal};
 use crate::keys::key_history::{read_all, read_nodes};
@@ -16,7 +16,6 @@ use base::types::Consistency;
 use client::Client;
 use cluster_types::site::SiteRole;
 use fleet::{Command, PutCondition};
-use handle::Handle;
 use madsim::time::{sleep, timeout};
 use rt::TaskGroup;
 use scenarios::{Failure, failure};
@@ -133,12 +132,7 @@ fn catalog(state: &ClusterState) -> BTreeMap<String, String> {
             format!("{:?} {}", service.id, service.current.version),
         );
     }
-    for (name, secret) in state
-        .fleet
-        .secrets
-        .iter()
-        .filter(|(name, _)| !cluster_types::is_internal_secret(name))
-    {
+    for (name, secret) in user_secrets(state) {
         let object = format!("secret {name} {} of {:?}", secret.newest(), secret.stack);
         objects.insert(object, serde_json::json!(secret.versions).to_string());
     }
@@ -252,12 +246,7 @@ pub(super) async fn delete_objects(source: &Cluster) -> Result<(), Failure> {
         let remove = Command::ServiceRemove { name, condition };
         primary.command(&remove, None).await.ok();
     }
-    for name in state
-        .fleet
-        .secrets
-        .keys()
-        .filter(|name| !cluster_types::is_internal_secret(name))
-    {
+    for (name, _) in user_secrets(&state) {
         let remove = Command::SecretRemove { name: name.clone() };
         primary.command(&remove, None).await.ok();
     }
@@ -326,9 +315,4 @@ pub(super) async fn current_state(cluster: &Cluster) -> Result<Arc<ClusterState>
 
 pub(super) fn wall_ms(standby: &Cluster) -> u64 {
     rt::Clock::new(standby.world.clocks.of(&manager(standby))).wall_ms()
-}
-
-fn leader(cluster: &Cluster) -> Result<Handle, Failure> {
-    let leader = cluster.leader().and_then(|name| cluster.handle(&name));
-    Ok(leader.ok_or("there is no leader")?)
 }

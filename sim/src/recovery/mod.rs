@@ -16,7 +16,10 @@ use crate::cluster::{Cluster, locked, setup};
 use crate::run::ending::{Workload, eventually};
 use crate::run::plan::{Generated, Plan};
 use crate::trace::Level;
+use fleet::secret::Secret;
+use handle::Handle;
 use scenarios::{Failure, failure};
+use state::ClusterState;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -80,9 +83,20 @@ fn manager(cluster: &Cluster) -> String {
     cluster.manager_names().concat()
 }
 
+fn leader(cluster: &Cluster) -> Result<Handle, Failure> {
+    let leader = cluster.leader().and_then(|name| cluster.handle(&name));
+    Ok(leader.ok_or("there is no leader")?)
+}
+
+/// Without the internal secrets, which a copy does not share with its source.
+fn user_secrets(state: &ClusterState) -> impl Iterator<Item = (&String, &Secret)> {
+    let secrets = state.fleet.secrets.iter();
+    secrets.filter(|(name, _)| !cluster_types::is_internal_secret(name))
+}
+
 /// Whether a partition has lost its quorum with a replaced manager. No copy can be complete then.
 fn has_lost_partition(source: &Cluster) -> bool {
-    let Some(leader) = source.leader().and_then(|name| source.handle(&name)) else {
+    let Ok(leader) = leader(source) else {
         return false;
     };
     let (members, state) = (leader.status().members, leader.cluster());
@@ -120,8 +134,7 @@ async fn compare_objects(source: &Cluster, copy: &Cluster) -> Result<(), Failure
 }
 
 async fn objects(cluster: &Cluster, with_topics: bool) -> Result<BTreeSet<String>, Failure> {
-    let leader = cluster.leader().and_then(|name| cluster.handle(&name));
-    let leader = leader.ok_or("there is no leader")?;
+    let leader = leader(cluster)?;
     let (state, mut objects) = (leader.cluster(), BTreeSet::new());
     for service in state
         .fleet
@@ -135,12 +148,7 @@ async fn objects(cluster: &Cluster, with_topics: bool) -> Result<BTreeSet<String
             serde_json::json!(*service.current.spec)
         ));
     }
-    for name in state
-        .fleet
-        .secrets
-        .keys()
-        .filter(|name| !cluster_types::is_internal_secret(name))
-    {
+    for (name, _) in user_secrets(&state) {
         let opened = leader.open_secret(&state, name).await;
         let opened = opened.map_err(|error| failure!(RestoreComplete, "secret {name}: {error}"))?;
         objects.insert(format!(
