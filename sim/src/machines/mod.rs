@@ -14,8 +14,23 @@ use futures::future::LocalBoxFuture;
 use madsim::task::{JoinHandle, spawn_local};
 use model::Model;
 use operator::Operator;
+use scenarios::MachineOperation;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+
+/// Whether it is a reason to stop tasks, repeat jobs, give up moves or break connections.
+pub(crate) fn disturbs_services(operation: MachineOperation) -> bool {
+    use MachineOperation::*;
+    !matches!(operation, JoinWorker | Promote | Demote)
+}
+
+pub(crate) fn destroys_disk(operation: MachineOperation) -> bool {
+    use MachineOperation::*;
+    matches!(
+        operation,
+        JoinThenRemove | RemoveThenJoin | ReplaceAll | ReplaceAndRevive | LoseDisk
+    )
+}
 
 pub(crate) struct Machines {
     cluster: Cluster,
@@ -26,8 +41,6 @@ pub(crate) struct Machines {
 
 impl Machines {
     pub(crate) fn start(cluster: &Cluster, done: &Arc<AtomicBool>) -> Self {
-        // A proxy closes its connections when its machine is removed.
-        cluster.traffic.allow_breaks(cluster.recorder.now());
         Machines {
             cluster: cluster.clone(),
             running: spawn_local(Operator::new(cluster, done).run()),

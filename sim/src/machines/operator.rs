@@ -74,6 +74,10 @@ impl Operator {
         let cluster = &self.cluster.clone();
         let any = &self.pick(cluster.worker_names());
         let manager = &self.pick(cluster.manager_names());
+        // The checker of connections knows by itself that a reboot ends a proxy.
+        if super::disturbs_services(operation) && operation != Reboot {
+            cluster.traffic.allow_breaks(cluster.recorder.now());
+        }
         match operation {
             JoinWorker => self.add_machine(false).await?,
             Promote if self.model.manager_count == MANAGERS => self.promote().await?,

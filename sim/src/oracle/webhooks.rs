@@ -5,6 +5,7 @@
 //! - `alert_not_resolved`: an alert keeps firing after the repair.
 //! - `notification_repeated`: a notification changes nothing, and no fault explains that.
 //! - `heartbeat_wrong`: heartbeats stop although there is a leader, or go on without one.
+//! - `webhook_lost`: after the faults, a test does not arrive.
 //!
 //! The receiver is in no partition. HTTP and TLS to it are not simulated: `ci/e2e` has them.
 
@@ -225,7 +226,6 @@ impl Webhooks {
         for line in [
             format!("webhook set ops {ALERTS_URL}"),
             format!("webhook set alive {HEARTBEAT_URL} --format heartbeat"),
-            "webhook test alive".to_owned(),
         ] {
             let done = eventually(async || match operator::run(cluster, &line).await {
                 (0, _) => Ok(()),
@@ -289,6 +289,18 @@ impl Workload for Webhooks {
             // Each attempt lets all other workloads settle again.
             sleep(RECORD_TIME).await;
             Err(failure!(Webhooks, "alert_not_resolved: {firing:?}"))
+        })
+    }
+
+    /// Most runs are too short for an alert, but the webhooks must have survived them.
+    fn snapshot(&mut self) -> Attempt<'_> {
+        Box::pin(async {
+            let began = self.cluster.recorder.now();
+            let (code, output) = operator::run(&self.cluster, "webhook test alive").await;
+            if code != 0 || locked(&self.cluster.receiver.inbox).heartbeat_at < began {
+                return Err(failure!(Webhooks, "webhook_lost: {output}"));
+            }
+            Ok(())
         })
     }
 

@@ -100,6 +100,10 @@ impl Workload for Backups {
     fn stop(&mut self) -> LocalBoxFuture<'_, ()> {
         Box::pin(async {
             drop((&mut self.working).await);
+            // The schedule must outlast the operations on machines, which are still under way.
+            if self.operator.source.plan.changes_machines() {
+                return;
+            }
             self.finishing = self
                 .schedule
                 .take()
@@ -118,6 +122,9 @@ impl Workload for Backups {
         Some(Box::pin(async {
             if let Some(finishing) = self.finishing.take() {
                 finishing.await.expect("nothing aborts it")?;
+            }
+            if let Some(schedule) = self.schedule.take() {
+                schedule.finish().await?;
             }
             Restore::new(&self.operator).run().await
         }))

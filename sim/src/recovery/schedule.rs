@@ -61,7 +61,9 @@ impl Schedule {
         let source = &operator.source;
         let mut rng = source.world.stream("backups.schedule");
         // Backups are expensive on whole machines, whose runs are also longer.
-        let (share, interval_ms) = if source.plan.machines {
+        let (share, interval_ms) = if source.plan.changes_machines() {
+            (0.8, 5_000)
+        } else if source.plan.machines {
             (0.4, 3_000)
         } else {
             (0.2, 1_000)

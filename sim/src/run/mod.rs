@@ -194,7 +194,6 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         Ok(copiers) => copiers,
         Err(failure) => return recorder.fail(failure),
     };
-    let stacks = GeneratedStacks::start(cluster, &done).await;
     let builtins = if plan.generated.builtin {
         Some(crate::stacks::builtin::Builtins::start(cluster, &done).await)
     } else {
@@ -205,6 +204,8 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     } else {
         None
     };
+    // Last, because its operator restarts workers, which needs the supervisor.
+    let stacks = GeneratedStacks::start(cluster, &done).await;
     let start = recorder.now();
     let supervisor = madsim::task::spawn(supervise(cluster.clone()));
     let key_history = recorder.read(|recorded| recorded.clients.clone());

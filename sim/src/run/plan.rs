@@ -1,5 +1,6 @@
 //! A plan is everything that a run will do, drawn in advance from scenario and seed, as data.
 
+use crate::machines::destroys_disk;
 use crate::planted::PlantedBug;
 use crate::run::branch::Branch;
 use base::knobs::{Knobs, Profile};
@@ -326,6 +327,13 @@ impl Plan {
         let mut generated = Generated::draw(shares, workers > 0, rng);
         generated.webhooks = draw_apart("plan.webhooks", shares.webhooks);
         generated.builtin = machines && draw_apart("plan.builtin", shares.builtin);
+        if generated.builtin {
+            // The other models assume that only their own clients have keys and topics.
+            (generated.keys, generated.streams, generated.api) = (None, None, None);
+            (generated.backups, generated.standby) = (false, false);
+        }
+        // Generated requests change webhooks, and a standby takes the cluster's place.
+        generated.webhooks &= generated.api.is_none() && !generated.standby;
         let mut machine_operations = Vec::new();
         if let Some(table) = &scenario.workload.machines
             && machines
@@ -336,7 +344,11 @@ impl Plan {
                 machine_operations.push(table.operations[index]);
             }
             // The models of these assume a fixed set of machines.
-            (generated.api, generated.backups, generated.standby) = (None, false, false);
+            (generated.api, generated.standby) = (None, false);
+            // A backup may have records and volumes that the source loses with a disk.
+            if generated.backups && machine_operations.iter().copied().any(destroys_disk) {
+                (generated.streams, generated.services) = (None, None);
+            }
             // Only one machine at a time may lose data, and `join` refuses a wrong clock.
             steps.retain(|planned| {
                 !planned.is_destructive()
@@ -390,7 +402,11 @@ impl Plan {
                 && !is_for_page
                 && draw_apart("plan.memory", LITTLE_MEMORY)
             {
-                if streams { 64 << 20 } else { 4 << 20 }
+                if streams || generated.builtin {
+                    64 << 20
+                } else {
+                    4 << 20
+                }
             } else {
                 0
             },

@@ -50,9 +50,10 @@ impl GeneratedStacks {
     pub(crate) async fn start(cluster: &Cluster, done: &Arc<AtomicBool>) -> Option<Self> {
         let (plan, scale) = (&cluster.plan, cluster.plan.generated.services?);
         let is_pause = |it: &PlannedStep| matches!(it.step.action, Action::Pause { .. });
+        let mut operations = plan.machine_operations.iter().copied();
         let observed = Arc::new(Mutex::new(Observed {
             has_pauses: plan.heals_majority || plan.steps.iter().any(is_pause),
-            has_lost_workers: plan.changes_machines(),
+            has_lost_workers: operations.any(crate::machines::disturbs_services),
             ..Observed::default()
         }));
         follow_states(cluster, Arc::clone(&observed));
