@@ -84,7 +84,7 @@ def test_pulls_make_room_and_a_full_disk_still_rolls_back_and_deletes(cluster):
     until("health names the cause", lambda: cause in machine.try_cli("cluster health")[1])
     cluster.cli("service rollback t-app --wait")
     assert inside(cluster, "cat version") == "9"
-    cluster.cli("service rollback t-app --to 10 --wait")
+    cluster.cli("service rollback t-app --to-version 10 --wait")
     assert inside(cluster, "cat version") == "10"
     cluster.cli("stack rm t")
 
@@ -136,3 +136,61 @@ def test_an_upload_sends_only_new_layers_and_survives_its_receiver(new_cluster):
     cluster.cli("image prune")
     cluster[pushes[1]["nodes"][0]].power_off()
     deploy(cluster, pushes[1]["image"])
+
+
+def refused(machine, arguments, reason):
+    code, output = machine.try_cli(arguments)
+    assert code != 0 and reason in output, output
+
+
+def test_a_denied_image_changes_nothing(cluster):
+    refused(cluster["m1"], "service create typo --image localhost:5000/typo", "does not exist")
+    assert cluster.json("service ls")["services"] == []
+
+
+def test_a_failover_does_not_wait_for_a_blocked_rollout(new_cluster):
+    cluster = new_cluster()
+    push(Layer().add("version", "old"))
+    cluster.apply("name: t\nservices:\n  app: {image: 'app:1', deploy: {update_config: {order: stop-first}}}\n")
+
+    def holders(status):
+        nodes = cluster.json("image ls")["nodes"]
+        return [node["node"] for node in nodes for image in node["images"] if image["status"] == status]
+
+    until("two workers have a standby image", lambda: len(holders("standby")) == 2)
+    (host,) = holders("in_use")
+    cluster.cli("service update t-app --image localhost:1/app:2")
+    cluster[host].power_off()
+    cluster.cli("service exec t-app -- cat version", prints="old", seconds=75)
+
+
+def test_uploads_leave_room_for_tasks_and_for_a_custom_low_space_mark(cluster):
+    machine = cluster["m1"]
+    with open(machine.data / "node.toml", "a") as file:
+        file.write(f"\n[storage]\ndisk_low_bytes = {290 * MIB}\n")
+    machine.inside(f"sync -f {machine.data}")
+    machine.power_off()
+    machine.boot()
+    save(data("lib", 1))
+    cluster.cli("cluster read-only on", seconds=30)
+    refused(machine, "image push app.tar t/app", "read-only")
+    cluster.cli("cluster read-only off")
+    cluster.cli("image push app.tar t/app", seconds=30)
+    machine.inside(f"fallocate -l {free_bytes(machine) - 460 * MIB} {machine.data}/ballast")
+    save(data("lib", 20))
+    refused(machine, "image push app.tar t/large", "453 MiB must stay free")
+    push(data("lib", 20))
+    deploy(cluster)
+
+
+def test_the_last_copy_of_an_upload_is_reported_and_kept(new_cluster):
+    first, second = cluster = new_cluster(size=2, disk_bytes=600 * MIB)
+    save(data("lib", 5))
+    image = json.loads(cluster.cli("image push app.tar t/app --output json 2>/dev/null"))["image"]
+    first.inside(f"fallocate -l {free_bytes(first) - 360 * MIB} {first.data}/ballast")
+    first.inside(f"rm -r {first.data}/worker/images/*/*")
+    cluster.cli(f"service create t-app --image {image} --replicas 0")
+    until("health warns", lambda: "1 of 2 copies" in first.try_cli("cluster health")[1])
+    second.power_off()
+    until("m2 is down", lambda: "0 of 1 copies" in first.try_cli("cluster health")[1], 75)
+    refused(first, "node rm m2", "last copy")
