@@ -82,6 +82,34 @@ impl Fleet {
         }
     }
 
+    /// Wakes the workers that are waiting for an image with a digest. A worker that has joined,
+    /// returned or changed its address may be their only source.
+    pub(super) fn resend_image_sources(&mut self, at: EntryContext) {
+        let mut workers: Vec<WorkerId> = Vec::new();
+        for service in self.view.services.values() {
+            let mut images = service
+                .versions()
+                .filter_map(|known| known.spec.image.as_deref());
+            if !images.any(|image| image.contains('@')) {
+                continue;
+            }
+            for known in &service.preparations {
+                workers.extend(
+                    known
+                        .key
+                        .worker
+                        .filter(|_| known.readiness != Readiness::Ready),
+                );
+            }
+            for task in self.view.tasks.of_service(service.id) {
+                workers.extend(task.worker.filter(|_| task.is_live() && !task.has_run()));
+            }
+        }
+        for worker in workers {
+            self.assignments_changed(worker, at);
+        }
+    }
+
     /// Emits an event if the replacement of a task has failed.
     fn emit_preparation(&mut self, id: ServiceId, key: PreparationKey, at: EntryContext) {
         let service = self.view.services.get(&id);

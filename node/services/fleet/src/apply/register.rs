@@ -87,6 +87,9 @@ impl Fleet {
         if epoch != old_epoch || new_key {
             self.assignments_changed(id, at);
         }
+        if epoch != old_epoch && at.feature_level >= base::feature_level::V0_2 {
+            self.resend_image_sources(at);
+        }
         self.emit_registration(id, &who, old_epoch, was_ready, at);
         for (&task, seen) in &worker_state.tasks {
             self.apply_report(id, task, seen, at);

@@ -426,3 +426,18 @@ fn oldest_removed_workers_without_volumes_are_dropped() {
     assert!(!removed.contains_key(&WorkerId(1_000_001)), "the oldest");
     assert!(removed.contains_key(&WorkerId(9_000_000)));
 }
+
+#[test]
+fn a_worker_that_waits_for_an_image_learns_of_a_new_source() {
+    let mut test = TestFleet::new();
+    let mut registration = test.registration_of("w1");
+    registration.machine.containers = true;
+    test.register_with(registration).unwrap();
+    let mut web = spec("web", 1);
+    web.image = Some(format!("web@sha256:{}", "0".repeat(64)));
+    test.create(web);
+    test.converge();
+    let before = test.assignments_version("w1");
+    test.register("w2").unwrap();
+    assert!(test.assignments_version("w1") > before);
+}
