@@ -12,7 +12,7 @@ use base::types::ClusterId;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use rt::IoThread;
-use rt::storage::{Object, Storage};
+use rt::storage::{Error as StorageError, Object, Storage};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -65,7 +65,10 @@ pub async fn list(storage: &Storage) -> Result<Vec<ListedBackup>, Error> {
     for object in storage.list().await? {
         if object.name.ends_with(SUFFIX) {
             let manifest = read_manifest(storage, &object).await;
-            listed.push(ListedBackup { object, manifest });
+            // Another command may have removed it meanwhile.
+            if !matches!(manifest, Err(Error::Storage(StorageError::NotFound(_)))) {
+                listed.push(ListedBackup { object, manifest });
+            }
         }
     }
     Ok(listed)
@@ -237,31 +240,6 @@ pub async fn order_last(storage: &Storage, new: &mut Manifest) -> Result<(), Err
     Ok(())
 }
 
-/// An object that a new backup needs, and that another command's [`remove_old`] has taken.
-///
-/// Call it again after the backup is stored. If the `bases` on which it builds still exist then,
-/// whoever removes one will see the new backup, and leave their common objects.
-pub async fn find_missing(
-    storage: &Storage,
-    new: &Manifest,
-    bases: &[String],
-) -> Result<Option<String>, Error> {
-    let name = new.object_name();
-    let mut needed = [bases.to_vec(), new.images.object_names()].concat();
-    for stored in new.topics.iter().flat_map(|topics| &topics.partitions) {
-        needed.extend(stored.object_names(&name));
-    }
-    for stored in &new.volumes {
-        needed.extend(stored.object_names(&name));
-    }
-    if needed.is_empty() {
-        return Ok(None);
-    }
-    let objects = storage.list().await?.into_iter();
-    let present: BTreeSet<String> = objects.map(|object| object.name).collect();
-    Ok(needed.into_iter().find(|name| !present.contains(name)))
-}
-
 /// Removes the oldest backups of a cluster, with their topics and the parts of its archive, unless
 /// another backup needs them. Returns the names of those removed.
 ///
@@ -303,9 +281,8 @@ pub async fn remove_old(
     }
     removed.extend(super::log::remove_before(storage, cluster, oldest.index).await?);
     super::records::remove_before(storage, cluster, oldest.index).await?;
-    // Also those that interrupted commands have left.
+    super::removal::remove_before(storage, oldest).await?;
     let is_older = |of: Position| of.cluster == cluster && of < oldest;
-    super::topics::remove_unused(storage, is_older).await?;
     // A slower command may have stored its backup just before that took its objects.
     for Object { name, .. } in storage.list().await? {
         if !seen.contains(&name) && parse_name(&name).is_some_and(is_older) {

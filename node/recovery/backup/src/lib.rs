@@ -9,6 +9,7 @@
 //! [`archive`], storing, listing, fetching and removing them in an [`rt::storage`];
 //! [`log`](mod@log), the entries after a backup; [`topics`], the records of partitions;
 //! [`records`], those after a backup; [`volumes`], the archives of volumes; [`images`];
+//! [`removal`], of objects that backups share;
 //! [`seed`], its keys for a standby site; [`fetched`], what a restore starts from;
 //! [`restored`], what it has made.
 //!
@@ -23,6 +24,7 @@ pub mod log;
 pub mod manifest;
 pub mod private_dir;
 pub mod records;
+pub mod removal;
 pub mod restored;
 pub mod seed;
 #[cfg(test)]

@@ -467,12 +467,21 @@ impl PartitionReader<'_> {
     }
 }
 
-/// Removes the objects of backups that do not exist, if `is_given_up` says so: those of a backup
-/// that is being created must stay. So do those that later backups build on.
-pub async fn remove_unused(
+/// Removes the objects of a backup that has failed before its manifest was stored. No other backup
+/// can have built on them.
+pub async fn remove_unfinished(storage: &Storage, backup: Position) -> Result<(), Error> {
+    for name in find_unused(storage, |of| of == backup).await? {
+        storage.delete(&name).await?;
+    }
+    Ok(())
+}
+
+/// The objects of backups that do not exist, if `is_given_up` says so: those of a backup that is
+/// being created must stay. So do those that later backups build on.
+pub(crate) async fn find_unused(
     storage: &Storage,
     is_given_up: impl Fn(Position) -> bool,
-) -> Result<(), Error> {
+) -> Result<BTreeSet<String>, Error> {
     let objects = storage.list().await?.into_iter();
     let names: BTreeSet<String> = objects.map(|object| object.name).collect();
     let mut needed = BTreeSet::new();
@@ -490,12 +499,10 @@ pub async fn remove_unused(
             Err(error) => return Err(error),
         }
     }
-    for name in names.difference(&needed) {
+    let unused = names.difference(&needed).filter(|name| {
         let backup = backup_of(name).filter(|backup| !names.contains(backup));
         let position = backup.and_then(|backup| parse_name(&backup));
-        if position.is_some_and(&is_given_up) {
-            storage.delete(name).await?;
-        }
-    }
-    Ok(())
+        position.is_some_and(&is_given_up)
+    });
+    Ok(unused.cloned().collect())
 }

@@ -222,8 +222,11 @@ impl StorageDriver for Opened {
         let (opened, name) = (self.clone(), name.to_owned());
         Box::pin(async move {
             let path = opened.path(&name)?;
-            let deleted = opened.store.delete(&path).await;
-            deleted.map_err(|error| failed(&name, &error))
+            match opened.store.delete(&path).await {
+                // As in S3. Two commands may apply their retention at once.
+                Err(object_store::Error::NotFound { .. }) => Ok(()),
+                deleted => deleted.map_err(|error| failed(&name, &error)),
+            }
         })
     }
 }

@@ -35,7 +35,9 @@ async fn check(storage: &Storage) {
     let range = (3 << 20) - 2..(3 << 20) + 2;
     let middle = storage.read("b.backup", range).await.unwrap();
     assert_eq!(&middle[..], [1, 1, 2, 2]);
-    storage.delete("b.backup").await.unwrap();
+    for _ in 0..2 {
+        storage.delete("b.backup").await.unwrap();
+    }
     let gone = storage.read("b.backup", 0..1).await;
     assert_eq!(gone, Err(Error::NotFound("b.backup".to_owned())));
     assert_eq!(storage.list().await.unwrap().len(), 1);

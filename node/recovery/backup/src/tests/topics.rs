@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::records::{Cut, CutPartition, PartName, PartWriter};
+use crate::removal::{announce, find_missing};
 use crate::topics::{Definition, PartitionWriter, StoredPartition, StoredTopics, Topics};
 use stream::backup::Checkpoint;
 use stream_log::batch;
@@ -237,25 +238,31 @@ async fn stored_backups_of_format_1_still_read() {
 
 #[tokio::test]
 async fn a_backup_notices_what_the_retention_of_another_command_has_removed() {
-    use crate::archive::find_missing;
     let (world, reads) = (World::new(), [batch::empty(0, 19, 1)]);
-    let base = world.back_up_topic(8, &reads).await;
+    let old = world.back_up_topic(8, &reads).await;
     let pruning = world.back_up_topic(9, &reads).await;
     let later = world.back_up_topic(10, &reads).await;
-    let (storage, name) = (&world.storage, base.object_name());
-    assert_eq!(
-        find_missing(storage, &later, &[base.object_name()])
-            .await
-            .unwrap(),
-        None
-    );
+    let storage = &world.storage;
     let removed = remove_old(storage, pruning.position(), 1).await.unwrap();
-    assert_eq!(removed, [name.as_str()], "the later one does not count");
-    assert!(find_missing(storage, &base, &[]).await.unwrap().is_some());
-    let missing = find_missing(storage, &later, &[base.object_name()])
-        .await
-        .unwrap();
-    assert_eq!(missing, Some(name));
+    assert_eq!(removed, [old.object_name()], "the later one does not count");
+    assert!(find_missing(storage, &old).await.unwrap().is_some());
+    assert_eq!(find_missing(storage, &later).await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn no_backup_relies_on_objects_that_a_stalled_removal_may_still_delete() {
+    let (world, reads) = (World::new(), [batch::empty(0, 19, 1)]);
+    let (storage, slow) = (&world.storage, world.back_up_topic(8, &reads).await);
+    let objects = world.partition_objects().into_iter().collect();
+    announce(storage, slow.position(), &objects).await.unwrap();
+    assert!(find_missing(storage, &slow).await.unwrap().is_some());
+
+    let next = world.back_up_topic(9, &reads).await;
+    remove_old(storage, next.position(), 2).await.unwrap();
+    assert!(find_missing(storage, &slow).await.unwrap().is_some());
+    remove_old(storage, next.position(), 1).await.unwrap();
+    assert_eq!(find_missing(storage, &next).await.unwrap(), None);
+    assert_eq!(storage.list().await.unwrap().len(), 2, "no list is left");
 }
 
 #[tokio::test]

@@ -18,20 +18,18 @@ use std::collections::{BTreeMap, BTreeSet};
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 /// Stores the `wanted` images, each with whether it is required, and adds them to the manifest.
-/// Returns the name of the backup on which they build.
 pub(super) async fn store(
     remote: &Remote,
     storage: &Storage,
     manifest: &mut Manifest,
     wanted: &BTreeMap<String, bool>,
     is_full: bool,
-) -> Result<Option<String>, Error> {
+) -> Result<(), Error> {
     let mut earlier = manifests_of(storage, manifest.cluster)
         .await
         .map_err(local)?;
     earlier.retain(|old| !is_full && !old.images.configs.is_empty());
     let base = earlier.into_iter().max_by_key(Manifest::position);
-    let base_name = base.as_ref().map(Manifest::object_name);
     let mut known = base.map(|base| base.images).unwrap_or_default();
     let objects = storage.list().await.map_err(local)?.into_iter();
     let present: BTreeSet<String> = objects.map(|object| object.name).collect();
@@ -61,7 +59,7 @@ pub(super) async fn store(
         }
     }
     manifest.images = copier.stored;
-    Ok(base_name)
+    Ok(())
 }
 
 /// Uploads the images of a backup to the workers. Returns the result for each.

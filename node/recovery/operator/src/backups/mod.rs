@@ -22,8 +22,9 @@ use api_types::operations::{
 };
 use api_types::params::{FROM_OFFSET, SNAPSHOT_INDEX, SNAPSHOT_TERM};
 use backup::Manifest;
-use backup::archive::{find_missing, order_last, remove_old, store};
+use backup::archive::{order_last, remove_old, store};
 use backup::private_dir::PrivateDir;
+use backup::removal::find_missing;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -40,6 +41,9 @@ use topics::TopicChoice;
 
 /// Timeout of the snapshot; the node itself waits as long.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A backup starts again if a newer one overtakes it and removes its objects.
+const ATTEMPTS: u32 = 3;
 
 /// How long a restore waits for the old cluster to name its last entry.
 const OLD_CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,6 +105,26 @@ pub async fn create(
     repository: &Repository,
     wanted: &Options,
 ) -> Result<Created, Error> {
+    let mut wanted = wanted.clone();
+    for _ in 0..ATTEMPTS {
+        if let Some(created) = Box::pin(try_create(remote, repository, &wanted)).await? {
+            return Ok(created);
+        }
+        // The backup that it has built on may be the one whose objects are being removed.
+        wanted.is_full = true;
+    }
+    Err(Error::local(
+        "no backup was created: newer backups have removed its objects with their --keep",
+        "keep more backups, or create them less often",
+    ))
+}
+
+/// None if the retention of another command has taken an object that the backup needs.
+async fn try_create(
+    remote: &Remote,
+    repository: &Repository,
+    wanted: &Options,
+) -> Result<Option<Created>, Error> {
     let storage = &repository.storage;
     let (address, taken) = take_snapshot(remote, wanted.node.as_deref()).await?;
     if taken.secrets > 0 && taken.sealed.is_empty() && !wanted.without_secrets {
@@ -117,8 +141,7 @@ pub async fn create(
     download(remote, &address, &taken, &path, &io_thread).await?;
     let mut manifest = manifest(&taken, wanted.tag.clone())?;
     order_last(storage, &mut manifest).await.map_err(local)?;
-    let base = topics::store(remote, storage, &mut manifest, &taken, wanted).await?;
-    let mut bases = Vec::from_iter(base);
+    topics::store(remote, storage, &mut manifest, &taken, wanted).await?;
     // Before the volumes, which can take so long that workers collect a replaced image.
     if !wanted.without_images && !taken.images.is_empty() {
         let storing = images::store(
@@ -128,21 +151,21 @@ pub async fn create(
             &taken.images,
             wanted.is_full,
         );
-        bases.extend(Box::pin(storing).await?);
+        Box::pin(storing).await?;
     }
     let source = remote.starting_with(Some(&address));
     let holder = repository.env.rngs.stream("backup").next_u64() ^ manifest.time_ms;
     let volumes = volumes::store(&source, storage, &mut manifest, &wanted.volumes, holder).await?;
-    let missing = find_missing(storage, &manifest, &bases).await;
-    if let Some(name) = missing.map_err(local)? {
-        return Err(overtaken(&name));
+    let missing = find_missing(storage, &manifest).await;
+    if missing.map_err(local)?.is_some() {
+        return Ok(None);
     }
     let object = store(storage, &io_thread, path, &manifest).await;
     let object = object.map_err(local)?;
-    let missing = find_missing(storage, &manifest, &bases).await;
-    if let Some(name) = missing.map_err(local)? {
+    let missing = find_missing(storage, &manifest).await;
+    if missing.map_err(local)?.is_some() {
         storage.delete(&object.name).await.map_err(local)?;
-        return Err(overtaken(&name));
+        return Ok(None);
     }
     // An older backup may have the last copy of a volume that this one lacks.
     let is_whole = manifest.is_complete();
@@ -151,12 +174,12 @@ pub async fn create(
         None => Ok(Vec::new()),
     };
     let removed = removed.map_err(local)?;
-    Ok(Created {
+    Ok(Some(Created {
         manifest,
         object,
         removed,
         volumes,
-    })
+    }))
 }
 
 /// What the cluster records about the result of [`create`].
@@ -180,14 +203,6 @@ pub fn report(result: &Result<Created, Error>) -> BackupReport {
         volumes,
         error: (!errors.is_empty()).then(|| errors.join("; ")),
     }
-}
-
-fn overtaken(missing: &str) -> Error {
-    let message = format!("no backup was created: it needs {missing}, which was removed meanwhile");
-    Error::local(
-        message,
-        "another backup has applied its --keep: start this one again",
-    )
 }
 
 fn reason(error: &Error) -> String {

@@ -11,7 +11,8 @@ use backup::Manifest;
 use backup::archive::manifests_of;
 use backup::fetched::Until;
 use backup::topics::{
-    Definition, OBJECT_BYTES, PartitionWriter, StoredPartition, StoredTopics, Topics, remove_unused,
+    Definition, OBJECT_BYTES, PartitionWriter, StoredPartition, StoredTopics, Topics,
+    remove_unfinished,
 };
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -70,15 +71,14 @@ impl TopicChoice {
     }
 }
 
-/// Stores the chosen partitions of `taken`, and adds them to the manifest. Returns the name of the
-/// backup on which they build.
+/// Stores the chosen partitions of `taken`, and adds them to the manifest.
 pub(crate) async fn store(
     remote: &Remote,
     storage: &Storage,
     manifest: &mut Manifest,
     taken: &BackupSnapshot,
     wanted: &Options,
-) -> Result<Option<String>, Error> {
+) -> Result<(), Error> {
     let (partitions, choice) = (&taken.partitions, &wanted.topics);
     let names: BTreeSet<&str> = partitions
         .iter()
@@ -86,7 +86,7 @@ pub(crate) async fn store(
         .collect();
     choice.check(&names, "the cluster")?;
     if partitions.is_empty() {
-        return Ok(None);
+        return Ok(());
     }
     let base = if wanted.is_full {
         None
@@ -113,14 +113,13 @@ pub(crate) async fn store(
         Ok(stored) => stored,
         Err(error) => {
             // If that fails too, `--keep` removes them later.
-            drop(remove_unused(storage, |of| of == manifest.position()).await);
+            drop(remove_unfinished(storage, manifest.position()).await);
             return Err(error);
         }
     };
     stored.sort_by(|partition, other| {
         (&partition.topic, partition.partition).cmp(&(&other.topic, other.partition))
     });
-    let is_incremental = stored.iter().any(|partition| !partition.earlier.is_empty());
     let is_left_out = |name: &&str| !choice.includes(name);
     let left_out = names.into_iter().filter(is_left_out).map(str::to_owned);
     manifest.topics = Some(Topics {
@@ -128,10 +127,7 @@ pub(crate) async fn store(
         partitions: stored,
         definitions: taken.topics.iter().map(definition).collect(),
     });
-    Ok(base
-        .as_ref()
-        .filter(|_| is_incremental)
-        .map(|base| base.backup.clone()))
+    Ok(())
 }
 
 /// The newest backup of the cluster of `new` that has partitions.
