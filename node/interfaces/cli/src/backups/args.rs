@@ -93,13 +93,8 @@ pub enum Backup {
         /// Copy all records and images again, also those that the last backup has
         #[arg(long)]
         full: bool,
-        /// Create the backup although it cannot contain the values of secrets
-        #[arg(long)]
-        without_secrets: bool,
         #[command(flatten)]
-        topics: TopicFlags,
-        #[command(flatten)]
-        volumes: VolumeFlags,
+        contents: ContentFlags,
     },
     /// Let the cluster create backups regularly
     #[command(subcommand)]
@@ -255,13 +250,8 @@ pub enum Schedule {
         /// Number of backups to keep, including manual ones in the same storage
         #[arg(long, value_name = "COUNT", default_value_t = 28)]
         keep: u32,
-        /// Create backups although they cannot contain the values of secrets
-        #[arg(long)]
-        without_secrets: bool,
         #[command(flatten)]
-        topics: TopicFlags,
-        #[command(flatten)]
-        volumes: VolumeFlags,
+        contents: ContentFlags,
     },
     /// Show the schedule, and the results of the last backups
     Show,
@@ -281,6 +271,18 @@ pub struct StorageArgs {
     /// Directory for a temporary copy of the backup [env: TMPDIR] [default: /tmp]
     #[arg(long, value_name = "DIR")]
     pub temp_dir: Option<String>,
+}
+
+/// What a backup contains.
+#[derive(Clone, Debug, Args)]
+pub struct ContentFlags {
+    /// Create the backup although it cannot contain the values of secrets
+    #[arg(long)]
+    pub without_secrets: bool,
+    #[command(flatten)]
+    pub topics: TopicFlags,
+    #[command(flatten)]
+    pub volumes: VolumeFlags,
 }
 
 /// The topics whose records are copied. Others are empty after a restore.

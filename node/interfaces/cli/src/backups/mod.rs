@@ -54,17 +54,16 @@ pub async fn run(
             node,
             tag,
             full,
-            without_secrets,
-            topics,
-            volumes,
+            contents,
         } => {
+            let (topics, volumes) = (contents.topics, contents.volumes);
             let options = Options {
                 node,
                 tag,
                 keep,
                 is_full: full,
                 without_images: volumes.without_images,
-                without_secrets,
+                without_secrets: contents.without_secrets,
                 topics: topics.into(),
                 volumes: VolumeChoice {
                     volumes: volumes.volumes,

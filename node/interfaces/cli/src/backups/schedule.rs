@@ -29,15 +29,14 @@ pub(super) async fn run(
             storage,
             every,
             keep,
-            without_secrets,
-            topics,
-            volumes,
+            contents,
         } => {
+            let (topics, volumes) = (contents.topics, contents.volumes);
             let schedule = BackupSchedule {
                 storage: super::location(storage.as_ref(), context)?.clone(),
                 interval_ms: to_millis(every),
                 keep,
-                without_secrets,
+                without_secrets: contents.without_secrets,
                 topics: topics.topics,
                 excluded_topics: topics.excluded,
                 without_topics: topics.without_topics,
