@@ -74,6 +74,9 @@ pub struct BackupStatus {
     /// When a volume of each name was last stored in a backup.
     pub volumes_ms: BTreeMap<String, u64>,
     pub command_lock: Option<CommandLock>,
+    /// Whether the primary site had a schedule when this cluster was last its standby.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub primary_has_schedule: bool,
 }
 
 /// One attempt at a scheduled backup.

@@ -212,7 +212,7 @@ kinds! {
     /// Partitions of the topic lack a replica.
     UnderReplicated "under_replicated": Warning Topics "TopicUnderReplicated",
         ["topic lacks replicas", "topics lack replicas"], INSPECT_TOPIC;
-    /// The schedule has had no good backup for two intervals.
+    /// The schedule has had no good backup for two intervals, or only the other site has one.
     BackupOverdue "backup_overdue": Warning Managers "BackupOverdue",
         ["backup is overdue"; 2], "seaworthy backup schedule show";
     /// The last scheduled or manual backup has failed, or a restore has ended the schedule.

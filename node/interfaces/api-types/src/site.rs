@@ -249,6 +249,9 @@ pub struct SiteCatalogAnswer {
     pub digest: u64,
     /// For each `service/NAME` and `secret/NAME`, a number that changes with the object.
     pub objects: Option<BTreeMap<String, u64>>,
+    /// A standby does not inherit the schedule, and warns until it has its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_backup_schedule: bool,
 }
 
 /// Asks for services and secrets.

@@ -11,7 +11,8 @@ use api_types::site::{
 use base::error::Error;
 use secrets::seal::SealContext;
 use service::Spec;
-use state::cluster::SiteChange;
+use state::ControlCommand;
+use state::cluster::{BackupChange, SiteChange};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
@@ -84,6 +85,7 @@ impl Catalog {
             .call(Call::<ReadSiteCatalog>::new().body(&request))
             .await?;
         peer.check_primary(&answer.source)?;
+        observe_backups(context, answer.has_backup_schedule).await;
         let Some(listed) = answer.objects else {
             return Ok(());
         };
@@ -110,6 +112,19 @@ impl Catalog {
         self.pending.extend(changed.map(|(name, _)| name.clone()));
         (self.listed, self.digest) = (listed, Some(answer.digest));
         Ok(())
+    }
+}
+
+/// A failure must not hold up the copy. The next list tries again.
+async fn observe_backups(context: &Context, has_schedule: bool) {
+    let handle = &context.handle;
+    // A follower never takes over.
+    let has_schedule = has_schedule && !context.site.is_follower;
+    if handle.cluster().backup_status.primary_has_schedule != has_schedule
+        && handle.status().feature_level >= base::feature_level::V0_2
+    {
+        let command = ControlCommand::from(BackupChange::ObservePrimary { has_schedule });
+        handle.command(&command, None).await.ok();
     }
 }
 

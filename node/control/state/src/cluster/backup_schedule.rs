@@ -27,6 +27,8 @@ pub enum BackupChange {
     },
     /// Removes the schedule, cancels its run, and forgets all failures.
     Remove,
+    /// What a standby has learned from its primary site.
+    ObservePrimary { has_schedule: bool },
     /// Asks for a run now, or after the current one.
     Request,
     /// Refused from the leader of another term, and during another run.
@@ -76,7 +78,11 @@ impl ClusterState {
                 let status = self.backup_status_mut();
                 (status.schedule, status.run, status.is_requested) = (None, None, false);
                 (status.scheduled, status.manual.failure) = (BackupResults::default(), None);
+                status.primary_has_schedule = false;
                 self.emit("backup.schedule", "backup schedule removed".to_owned(), at);
+            }
+            BackupChange::ObservePrimary { has_schedule } => {
+                self.backup_status_mut().primary_has_schedule = *has_schedule;
             }
             BackupChange::Request | BackupChange::Start { .. }
                 if self.backup_status.schedule.is_none() =>

@@ -144,6 +144,13 @@ pub(crate) fn conditions(cluster: &ClusterState, now_ms: u64) -> Vec<HealthCondi
         );
         found.push(ConditionKind::BackupOverdue.of("", message));
     }
+    if status.primary_has_schedule && status.schedule.is_none() {
+        let message = "this site has no backup schedule, and does not inherit the other site's";
+        found.push(HealthCondition {
+            next: "with a storage or prefix of its own: seaworthy backup schedule set".to_owned(),
+            ..ConditionKind::BackupOverdue.of("", message)
+        });
+    }
     for (kind, results) in [("scheduled", &status.scheduled), ("manual", &status.manual)] {
         if let Some(failure) = &results.failure {
             let message = format!("{kind} backup failed: {}", failure.error);
@@ -164,4 +171,20 @@ fn check_level(call: &ApiRequest) -> Result<(), Error> {
     }
     let error = Error::new(Code::Conflict, "scheduled backups need feature level 2");
     Err(error.hint("install the new version on all nodes, then run `seaworthy cluster upgrade`"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Arc;
+
+    #[test]
+    fn a_standby_warns_until_it_has_a_schedule_like_its_primary() {
+        let mut cluster = ClusterState::default();
+        assert!(conditions(&cluster, 0).is_empty());
+        Arc::make_mut(&mut cluster.backup_status).primary_has_schedule = true;
+        assert_eq!(conditions(&cluster, 0).len(), 1);
+        Arc::make_mut(&mut cluster.backup_status).schedule = Some(Default::default());
+        assert!(conditions(&cluster, 0).is_empty());
+    }
 }

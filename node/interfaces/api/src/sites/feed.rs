@@ -90,6 +90,7 @@ pub(crate) async fn catalog(
         source,
         digest,
         objects,
+        has_backup_schedule: cluster.backup_status.schedule.is_some(),
     })
 }
 
