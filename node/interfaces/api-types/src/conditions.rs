@@ -222,6 +222,10 @@ kinds! {
     /// `backup archive` has stopped, or cannot keep up with the topics.
     ArchiveLags "archive_lags": Warning Topics "ArchiveLags",
         ["archive of topics lags"; 2], "on its machine: journalctl -u seaworthy-archive";
+    /// The promotion, demotion or removal of the machine has taken more than ten minutes.
+    RoleChangeStuck "role_change_stuck": Warning Managers "Degraded",
+        ["role change is stuck", "role changes are stuck"],
+        "resolve what it is waiting for; see: seaworthy node ls";
     /// The manager has applied far fewer entries than another one.
     ManagerBehind "manager_behind": Warning Managers "ManagerBehind", MANAGER, DIAGNOSE;
     /// Clients of the manager wait for memory again and again.

@@ -48,6 +48,8 @@ const FREE_BYTES_MIN: u64 = 16 << 30;
 const FULL_SOON: Duration = Duration::from_secs(4 * 86_400);
 /// A manager usually repairs corruption within seconds, but its disk still needs a look.
 const CORRUPTION_SHOWN: Duration = Duration::from_secs(3_600);
+/// Longer than the leader waits before it tries another candidate for a promotion.
+const ROLE_CHANGE_MS_MAX: u64 = 600_000;
 
 /// What the task has seen.
 #[derive(Default)]
@@ -343,6 +345,7 @@ fn of_all_but_task_counts(
     silent: &BTreeMap<WorkerId, Duration>,
 ) -> Vec<HealthCondition> {
     let mut found = of_topics(api);
+    found.extend(of_role_changes(cluster, api.handle.log_time_ms()));
     found.extend(of_archive(cluster, api.handle.log_time_ms()));
     found.extend(crate::backups::schedule::conditions(
         cluster,
@@ -431,6 +434,19 @@ impl Standing {
     }
 }
 
+fn of_role_changes(cluster: &ClusterState, now_ms: u64) -> Vec<HealthCondition> {
+    let stuck = cluster.machines.all.iter().filter_map(|(name, machine)| {
+        let age_ms = now_ms.saturating_sub(machine.changed_ms);
+        let change = machine.change.filter(|_| age_ms > ROLE_CHANGE_MS_MAX)?;
+        let reason = machine.waiting_for.as_deref().unwrap_or("the leader");
+        let age = rough(age_ms / 1_000);
+        let message =
+            format!("the {change} of {name} began {age} ago, and is waiting for {reason}");
+        Some(Kind::RoleChangeStuck.of(name, message))
+    });
+    stuck.collect()
+}
+
 fn of_archive(cluster: &ClusterState, now_ms: u64) -> Option<HealthCondition> {
     let archive = cluster.streams.counters.archive?;
     let lag_ms = now_ms.saturating_sub(archive.complete_ms);
@@ -516,6 +532,23 @@ pub(crate) fn rough(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_unfinished_role_change_gets_stuck() {
+        use cluster_types::machine::{Machine, MachineChange};
+        let mut cluster = ClusterState::default();
+        for (name, change) in [("m1", None), ("m2", Some(MachineChange::Demote))] {
+            let machine = Machine {
+                change,
+                ..Machine::default()
+            };
+            let machines = Arc::make_mut(&mut cluster.machines);
+            machines.all.insert(name.to_owned(), machine);
+        }
+        assert!(of_role_changes(&cluster, ROLE_CHANGE_MS_MAX).is_empty());
+        let found = of_role_changes(&cluster, ROLE_CHANGE_MS_MAX + 1);
+        assert_eq!((found.len(), found[0].object.as_str()), (1, "m2"));
+    }
 
     #[test]
     fn change_of_a_partitions_leader_is_no_outage() {
