@@ -111,7 +111,8 @@ pub(crate) fn check_role_label(
     let name = machine.name.escape_debug();
     let is_manager = |role: &String| role == "manager";
     let known = fleet.view.workers.get(&identity.worker);
-    if let Some(known) = known.or_else(|| fleet.worker(&machine.name)) {
+    let known = known.or_else(|| fleet.worker(&machine.name));
+    if let Some(known) = known {
         // A replacement inherits labels, tasks and secrets.
         let details = fleet.worker_details.get(&known.id);
         let is_other_machine = details.is_some_and(|details| {
@@ -124,7 +125,11 @@ pub(crate) fn check_role_label(
     }
     if machine.labels.get(ROLE_LABEL).is_some_and(is_manager) {
         machine.labels.remove(ROLE_LABEL);
-        tracing::warn!(%name, caller, "a worker's own {ROLE_LABEL} is ignored: no manager runs there");
+        // A known worker keeps its labels. After a move, it may register before its manager has
+        // announced the new address.
+        if known.is_none() {
+            tracing::warn!(%name, caller, "{ROLE_LABEL} is ignored: no manager runs there");
+        }
     }
     Ok(())
 }
