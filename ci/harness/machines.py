@@ -150,7 +150,8 @@ class Cluster:
 
     def leader(self):
         def names():
-            return [node["name"] for node in self.json("node ls")["nodes"] if node["status"] == "leader"]
+            members = self.json("cluster info")["members"]
+            return [member["name"] for member in members if member["role"] == "leader"]
 
         return self[until("a leader", names, ignore=[Failure])[0]]
 

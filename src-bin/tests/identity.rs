@@ -538,8 +538,10 @@ fn late_adoption_after_a_restore_restarts_no_task() {
     let _workers = ["w1", "w2"].map(|name| Worker::start(dir.path(), &servers, name, &token));
     let wait_for_workers = |count: usize| {
         until(WAIT_TIMEOUT, "ready workers", || {
-            let nodes = operator.run("node ls").ok()?.to_string();
-            (nodes.matches("\"ready\"").count() == count).then_some(())
+            let listed = operator.run("node ls").ok()?;
+            let nodes = listed["nodes"].as_array()?.iter();
+            let ready = nodes.filter(|node| node["role"] == "worker" && node["status"] == "ready");
+            (ready.count() == count).then_some(())
         });
     };
     wait_for_workers(2);

@@ -6,7 +6,6 @@ use crate::run::endpoints;
 use crate::streams::has_lost_quorum;
 use crate::workers::newest;
 use api_types::Call;
-use api_types::nodes::{NodeInfo, NodeRole};
 use api_types::operations::ListNodes;
 use base::config::TokenText;
 use base::error::Code;
@@ -123,10 +122,20 @@ async fn check_list(cluster: &Cluster) -> Result<(), Failure> {
         expected.push(row(name, if leads { "leader" } else { "follower" }, 8001));
     }
     let json: serde_json::Value = serde_json::from_str(&output).unwrap_or_default();
-    let nodes: Vec<NodeInfo> = serde_json::from_value(json["nodes"].clone())
-        .map_err(|_| failure!("`node ls` prints {output}"))?;
-    let describe = |node: &NodeInfo| format!("{} {} {}", node.name, node.status, node.address);
-    let mut found = Vec::from_iter(nodes.iter().map(describe));
+    let nodes = json["nodes"].as_array();
+    let nodes = nodes.ok_or_else(|| failure!("`node ls` prints {output}"))?;
+    let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
+    let mut found = Vec::new();
+    for node in nodes {
+        let worker = node.get("worker").and(Some(node));
+        for role in worker.into_iter().chain(node.get("manager")) {
+            found.push(
+                [&node["name"], &role["status"], &role["address"]]
+                    .map(text)
+                    .join(" "),
+            );
+        }
+    }
     found.sort();
     expected.sort();
     if found != expected {
@@ -135,15 +144,13 @@ async fn check_list(cluster: &Cluster) -> Result<(), Failure> {
             "node_list_differs: {found:?}, not {expected:?}"
         ));
     }
-    let managers = cluster.manager_names();
-    for node in nodes.iter().filter(|node| node.role == NodeRole::Worker) {
+    for node in nodes.iter().filter(|node| node["worker"].is_object()) {
         let (key, value) = machine::MANAGER_LABEL;
-        let label = node.worker.as_ref().and_then(|it| it.labels.get(key));
-        if label.is_some_and(|label| label == value) != managers.contains(&node.name) {
+        let (name, label) = (&node["name"], &node["worker"]["labels"][key]);
+        if (label.as_str() == Some(value)) != node["manager"].is_object() {
             return Err(failure!(
                 Machines,
-                "node_list_differs: {} has the role {label:?}",
-                node.name
+                "node_list_differs: {name} has the role {label}"
             ));
         }
     }

@@ -46,6 +46,8 @@ export const missesTasks = (service) =>
 
 export function nodeState(node) {
   const { worker, status } = node;
+  if (status.startsWith("unreachable")) return { word: "unreachable", kind: "bad" };
+  if (status === "shutting_down") return { word: "shutting down", kind: "wait" };
   if (!worker) return { word: status, kind: status === "candidate" ? "wait" : "ok" };
   if (status === "down") return { word: "down", kind: "bad" };
   if (worker.suspected) return { word: "not responding", kind: "wait" };

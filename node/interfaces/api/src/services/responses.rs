@@ -152,6 +152,7 @@ pub(crate) fn worker_info(fleet: &Fleet, worker: &Worker) -> NodeInfo {
     }
     let status = match worker.status {
         Status::Joining => "joining",
+        Status::Ready if worker.shutdown_ms.is_some() => "shutting_down",
         Status::Ready => "ready",
         Status::Down => "down",
     };
@@ -303,5 +304,18 @@ pub(crate) fn secret_info(cluster: &ClusterState, name: &str, secret: &Secret) -
             .map(str::to_owned)
             .collect(),
         tasks: users.collect(),
+    }
+}
+
+#[test]
+fn a_worker_is_shutting_down_until_it_is_down() {
+    let fleet = state::ClusterState::default().fleet;
+    for (status, shown) in [(Status::Ready, "shutting_down"), (Status::Down, "down")] {
+        let worker = Worker {
+            status,
+            shutdown_ms: Some(1),
+            ..Worker::default()
+        };
+        assert_eq!(worker_info(&fleet, &worker).status, shown);
     }
 }

@@ -14,7 +14,7 @@ use api_types::params::{FORCE, LOSE_RECORDS, NODE};
 use base::error::{self, Code};
 use base::feature_level;
 use client::remote::Remote;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -61,6 +61,22 @@ impl<'a> Roles<'a> {
             None if self.machine().is_some_and(|machine| machine.is_candidate) => "eligible",
             None => "-",
         }
+    }
+
+    /// The fields of the worker, or else of the manager, with those of the whole machine.
+    pub(super) fn json(&self) -> Value {
+        let mut json = json!(self.worker.or(self.manager));
+        json["role"] = self.names().into();
+        json["status"] = self.status().into();
+        if let Some(manager) = self.manager {
+            json["manager"] = json!({
+                "id": manager.id,
+                "status": manager.status,
+                "address": manager.address,
+                "release": manager.release,
+            });
+        }
+        json
     }
 
     fn machine(&self) -> Option<&'a MachineStatus> {

@@ -63,14 +63,16 @@ pub async fn run(verb: Node, remote: &Remote, context: &Context) -> Result<Comma
 }
 
 async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
-    let (answer, json) = remote.list(Call::<ListNodes>::new()).await?;
+    let (answer, mut json) = remote.list(Call::<ListNodes>::new()).await?;
     let mut seen = BTreeSet::new();
     let machines = answer
         .nodes
         .iter()
         .filter(|node| seen.insert(node.name.clone()));
-    let rows = machines.map(|node| {
-        let roles = Roles::of(&answer.nodes, &node.name);
+    let machines =
+        Vec::from_iter(machines.map(|node| (node, Roles::of(&answer.nodes, &node.name))));
+    json["nodes"] = machines.iter().map(|(_, roles)| roles.json()).collect();
+    let rows = machines.into_iter().map(|(node, roles)| {
         let worker = roles.worker.and_then(|node| node.worker.as_ref());
         let release = node
             .release
