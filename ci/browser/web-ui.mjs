@@ -161,9 +161,8 @@ await page.getByText(/wiki-app.1 up \d+/).nth(1).waitFor();
 await judge("stack");
 await confirm("Stop");
 await see("stopped", { exact: true });
+await confirm("Start");
 await go("services/wiki-app");
-await click("Start");
-await click("Scale to 1");
 await see("1/1");
 await click("Remove");
 await judge("remove");
@@ -172,8 +171,14 @@ check(seaworthy("service", "ls").includes("wiki-app"), "Enter alone removes noth
 await confirm("Remove");
 await see("There is no service with this name");
 
-// Update and roll back.
+// Stop and start, update and roll back.
 await go("services/mail");
+await confirm("Stop");
+await see("stopped", { exact: true });
+await page.reload();
+await confirm("Start");
+await see("2/2");
+check(true, "Start restores the replica count");
 await click("Update");
 const text = page.getByLabel("Specification");
 await text.fill((await text.inputValue()).replace('"1000"', '"2000"'));

@@ -64,6 +64,9 @@ pub struct ServiceInfo {
     /// Version that a rollback would restore, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_version: Option<u64>,
+    /// If it was scaled to zero: its replica count before.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas_before_stop: Option<u32>,
     /// The latest versions that have replaced the tasks, oldest first. A rollback can name them.
     #[serde(default)]
     pub versions: Vec<u64>,

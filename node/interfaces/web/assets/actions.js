@@ -16,7 +16,7 @@ export function ServiceActions({ service }) {
   if (service.removing) return null;
   return html`
     <div class="actions">
-      ${service.mode === "replicated" && button(service.spec.replicas === 0 ? "Start" : "Scale", Scale)}
+      ${service.mode === "replicated" && !service.spec.builtin && button("Scale", Scale)}
       ${button("Update", Update)}
       ${phase === "running" && button("Pause", Pause)}
       ${phase === "paused" && button("Continue", Continue)}
@@ -28,9 +28,18 @@ export function ServiceActions({ service }) {
 }
 
 const isStopped = (service) => service.mode === "replicated" && service.spec.replicas === 0;
+const replicasToStart = (service) => service.replicas_before_stop ?? 1;
 
 /** What can be done to one service, and to all of a stack. */
 const LIFECYCLE = [
+  {
+    verb: "Start",
+    // In a stack, a service that never had replicas is meant to stay that way.
+    appliesTo: (service, all) => isStopped(service) && !service.spec.builtin && (service.replicas_before_stop || all.length === 1),
+    effect: "Scales back to the replica count from before the stop.",
+    tasks: replicasToStart,
+    run: (path, service) => send("POST", `${path}/scale`, { body: { replicas: replicasToStart(service) } }),
+  },
   {
     verb: "Restart",
     appliesTo: (service) => ["replicated", "global"].includes(service.mode) && !isStopped(service),
@@ -41,7 +50,7 @@ const LIFECYCLE = [
     verb: "Stop",
     isDestructive: true,
     appliesTo: (service) => service.mode === "replicated" && !isStopped(service),
-    effect: "Scales to 0 replicas. Settings and volumes stay, and Start on a service's page runs it again.",
+    effect: "Scales to 0 replicas. Settings and volumes stay, and Start restores the replica count.",
     run: (path) => send("POST", `${path}/scale`, { body: { replicas: 0 } }),
   },
   {
@@ -56,7 +65,7 @@ const LIFECYCLE = [
 export function Lifecycle({ name, services }) {
   const [dialog, setDialog] = useState(null);
   const buttons = LIFECYCLE.map((action) => {
-    const targets = services.filter((service) => !service.removing && action.appliesTo(service));
+    const targets = services.filter((service) => !service.removing && action.appliesTo(service, services));
     const others = services.filter((service) => !targets.includes(service) && service.running_tasks > 0);
     const open = () => setDialog(html`<${Confirm} ...${{ name, action, targets, others }} close=${() => setDialog(null)} />`);
     return targets.length > 0 && html`<button key=${action.verb} onClick=${open}>${action.verb}</button>`;
@@ -69,7 +78,7 @@ function Confirm({ name, action, targets, others, close }) {
   // A second attempt continues where the first one has failed.
   const [left] = useState([...targets]);
   useEffect(() => {
-    // All three need the permission of a removal. It is checked first, so no stack is half changed.
+    // All actions need the permission of a removal. It is checked first, so no stack is half changed.
     const changes = targets.map((service) => ({ type: "remove_service", name: service.name }));
     send("POST", "/v1/check", { body: { changes } }).then(
       () => setCheck({}),
@@ -84,7 +93,7 @@ function Confirm({ name, action, targets, others, close }) {
       run=${check && !check.error && run}>
       <p>${action.effect}</p>
       <ul class="changes">
-        ${targets.map((service) => html`<li><b>${service.name}</b> ${plural(service.desired_tasks, "task")}</li>`)}
+        ${targets.map((service) => html`<li><b>${service.name}</b> ${plural(action.tasks?.(service) ?? service.desired_tasks, "task")}</li>`)}
       </ul>
       ${others.length > 0 && html`<p>Not affected: ${others.map((service) => service.name).join(", ")}.</p>`}
       <${Problem} error=${check?.error} />
@@ -209,7 +218,7 @@ function Plan({ plan, error }) {
 }
 
 function Scale({ service, path, close }) {
-  const [replicas, setReplicas] = useState(service.spec.replicas || 1);
+  const [replicas, setReplicas] = useState(service.spec.replicas || replicasToStart(service));
   const isValid = Number.isInteger(replicas) && replicas >= 0;
   const isNew = isValid && replicas !== service.spec.replicas;
   const answer = usePlan(isNew ? { ...service.spec, replicas } : null);

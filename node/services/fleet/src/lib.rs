@@ -131,6 +131,9 @@ pub struct ServiceDetails {
     /// When its specification last changed, milliseconds since the Unix epoch.
     pub updated_ms: u64,
     pub size: ServiceSize,
+    /// The replica count before it was last scaled to zero.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas_before_stop: Option<u32>,
 }
 
 /// The memory that a service takes on a manager, about.

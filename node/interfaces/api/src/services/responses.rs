@@ -64,6 +64,9 @@ pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
         },
         admitted: service.admitted,
         previous_version: service.rollback_target().map(|target| target.version),
+        replicas_before_stop: note
+            .replicas_before_stop
+            .filter(|_| current.spec.replicas == 0),
         versions: fleet.versions(service.id).collect(),
         created_ms: note.created_ms,
         updated_ms: note.updated_ms,

@@ -182,8 +182,13 @@ impl Fleet {
         }
         let id = service.id;
         if spec.replicas != replicas {
-            spec.replicas = replicas;
+            let before = std::mem::replace(&mut spec.replicas, replicas);
             self.check_service_size(&spec)?;
+            if at.feature_level >= base::feature_level::V0_2
+                && let Some(details) = self.service_details.get_mut(&id)
+            {
+                details.replicas_before_stop = (replicas == 0).then_some(before);
+            }
             self.set_spec(id, spec, "service.scaled", at);
         }
         self.service_done(id)

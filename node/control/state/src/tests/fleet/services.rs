@@ -734,3 +734,14 @@ fn all_services_together_have_a_limit() {
     test.apply_ok(scale("s0", 1));
     test.apply_ok(scale("last", 10_000));
 }
+
+#[test]
+fn a_stopped_service_remembers_its_replica_count() {
+    let mut test = TestFleet::new();
+    let id = test.create(spec("web", 3));
+    for (replicas, remembered) in [(0, Some(3)), (0, Some(3)), (2, None)] {
+        test.apply_ok(scale("web", replicas));
+        let details = test.cluster.fleet.service_details.get(&id).unwrap();
+        assert_eq!(details.replicas_before_stop, remembered);
+    }
+}
