@@ -68,18 +68,15 @@ async fn enqueue(call: &Call, request: CampaignRequest) -> Result<(LeaderKey, bo
         mut lease,
         value,
     } = request;
+    let namespace = call.namespace();
     if lease == 0 {
-        lease = lease::grant(
-            call,
-            LeaseGrantRequest {
-                ttl: DEFAULT_TTL,
-                id: 0,
-            },
-        )
-        .await?
-        .id;
+        let request = LeaseGrantRequest {
+            ttl: DEFAULT_TTL,
+            id: 0,
+        };
+        lease = namespace.lease(lease::grant(call, request).await?.id);
     }
-    let key = joined(&name, &format!("/{lease:x}"));
+    let key = joined(&name, &format!("/{:x}", namespace.client_lease(lease)));
     let put = PutRequest {
         key: key.clone(),
         value,

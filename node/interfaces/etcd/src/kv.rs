@@ -102,10 +102,24 @@ pub(crate) async fn compact(
     call: &Call,
     request: CompactionRequest,
 ) -> Result<HeaderResponse, Status> {
-    call.check_history_admin()?;
+    let is_tenant = call.credential.tenant().is_some();
+    if !is_tenant {
+        call.check_history_admin()?;
+    }
     let revision = u64::try_from(request.revision).map_err(|_| COMPACTED)?;
     if revision == 0 {
         return Err(COMPACTED);
+    }
+    if is_tenant {
+        // All tenants share the history, so it stays until the cluster compacts it. A read at the
+        // revision fails as the compaction would, if that is in the future or compacted.
+        let read = call.namespace().request(RangeRequest {
+            key: Bytes::from_static(&[0]),
+            revision: request.revision,
+            ..RangeRequest::default()
+        });
+        let header = range(call, read).await?.header;
+        return Ok(HeaderResponse { header });
     }
     let (revision, _) = call.commit(Op::Compact(Compact { revision })).await?;
     let header = call.header(revision);

@@ -38,15 +38,17 @@ pub(crate) async fn grant(
     }
     let ttl = request.ttl.max(TTL_MIN).unsigned_abs();
     if let Some(base) = call.namespace().lease_base() {
-        if request.id != 0 {
-            let message = "etcdserver: a built-in service chooses the ids of leases: send ID 0";
+        if request.id == 0 {
+            return grant_to_tenant(call, base, ttl * 1_000).await;
+        }
+        if u32::try_from(request.id).is_err() {
+            let message = "etcdserver: a built-in service needs a lease ID below 2^32, or 0";
             return Err(Status::new(crate::status::Code::InvalidArgument, message));
         }
-        return grant_to_tenant(call, base, ttl * 1_000).await;
     }
     let grant = LeaseGrant {
         ttl_ms: ttl * 1_000,
-        id: request.id.cast_unsigned(),
+        id: call.namespace().lease(request.id).cast_unsigned(),
     };
     let (revision, done) = call.commit(Op::LeaseGrant(grant)).await?;
     response(call, revision, &done)
@@ -148,7 +150,7 @@ fn response(call: &Call, revision: u64, done: &Done) -> Result<LeaseResponse, St
     match done {
         Done::Lease(done) => Ok(LeaseResponse {
             header: call.header(revision),
-            id: done.id.cast_signed(),
+            id: call.namespace().client_lease(done.id.cast_signed()),
             ttl: live_seconds(done.ttl_ms),
         }),
         other => Err(Call::unexpected(other)),
@@ -196,7 +198,8 @@ pub(crate) async fn list(call: &Call, _: AnyRequest) -> Result<LeaseLeasesRespon
         .await?;
     let ids = leases.into_iter().map(|lease| lease.id.0.cast_signed());
     let namespace = call.namespace();
-    let ids = ids.filter(|id| namespace.lease(*id) == *id);
+    let ids = ids.filter(|id| namespace.owns_lease(*id));
+    let ids = ids.map(|id| namespace.client_lease(id));
     Ok(LeaseLeasesResponse {
         header: call.current_header(),
         leases: ids.map(|id| LeaseRequest { id }).collect(),

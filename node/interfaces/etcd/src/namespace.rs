@@ -1,7 +1,7 @@
 //! The keys and leases of a built-in service, which its clients see as a whole etcd.
 //!
-//! Keys get the tenant's prefix on the way in, and lose it on the way out. The ids of its leases
-//! have its service's id in their upper half, and no other lease exists for it.
+//! Keys get the tenant's prefix on the way in, and lose it on the way out. So do lease ids: the
+//! tenant sees the lower half, and the upper half has its service's id.
 
 use crate::Call;
 use crate::messages::*;
@@ -33,12 +33,24 @@ impl Namespace {
         Some(((1_u64 << 62) | (service << 32)).cast_signed())
     }
 
-    /// Replaces the id of somebody else's lease by one that does not exist.
+    /// The cluster's id for a client's. One beyond 32 bits becomes an id that does not exist.
     pub(crate) fn lease(&self, id: i64) -> i64 {
         match self.lease_base() {
-            Some(base) if id != 0 && id >> 32 != base >> 32 => base,
+            Some(base) if id != 0 => base + u32::try_from(id).map_or(0, i64::from),
             _ => id,
         }
+    }
+
+    /// The client's id for the cluster's. That of somebody else's lease stays as it is.
+    pub(crate) fn client_lease(&self, id: i64) -> i64 {
+        match self.lease_base() {
+            Some(base) if self.owns_lease(id) => id - base,
+            _ => id,
+        }
+    }
+
+    pub(crate) fn owns_lease(&self, id: i64) -> bool {
+        self.lease_base().is_none_or(|base| id >> 32 == base >> 32)
     }
 
     fn translate<M: Translate>(&self, mut message: M, is_request: bool) -> M {
@@ -92,7 +104,17 @@ impl Mapping<'_> {
     }
 
     fn lease(&self, id: &mut i64) {
-        *id = self.namespace.lease(*id);
+        *id = if self.is_request {
+            self.namespace.lease(*id)
+        } else {
+            self.namespace.client_lease(*id)
+        };
+    }
+
+    fn target(&self, target: &mut Option<TargetUnion>) {
+        if let Some(TargetUnion::Lease(id)) = target {
+            self.lease(id);
+        }
     }
 
     fn keys(&self, keys: &mut [Bytes]) {
@@ -122,7 +144,7 @@ macro_rules! fields {
 }
 
 fields! {
-    KeyValue { key: key }
+    KeyValue { key: key, lease: lease }
     Event { kv: each, prev_kv: each }
     HeaderResponse {}
     RangeRequest { key: key, range_end: end }
@@ -131,7 +153,7 @@ fields! {
     PutResponse { prev_kv: each }
     DeleteRangeRequest { key: key, range_end: end }
     DeleteRangeResponse { prev_kvs: each }
-    Compare { key: key, range_end: end }
+    Compare { key: key, range_end: end, target_union: target }
     RequestOp { request: each }
     ResponseOp { response: each }
     TxnRequest { compare: each, success: each, failure: each }
@@ -213,8 +235,25 @@ mod tests {
     fn leases_of_others_do_not_exist() {
         let (own, other) = (namespace(1), namespace(2));
         let base = own.lease_base().unwrap();
-        let ids = [0, base + 7, other.lease_base().unwrap() + 7, 7, -1];
+        let ids = [0, 7, other.lease(7), 1 << 32, -1];
         assert_eq!(ids.map(|id| own.lease(id)), [0, base + 7, base, base, base]);
         assert_eq!(ids.map(|id| Namespace(None).lease(id)), ids);
+        assert!(!own.owns_lease(other.lease(7)) && !own.owns_lease(7));
+    }
+
+    #[test]
+    fn a_client_sees_and_compares_the_lease_id_that_it_chose() {
+        let own = namespace(1);
+        let lease = own.lease(7);
+        let stored = KeyValue {
+            lease,
+            ..Default::default()
+        };
+        assert_eq!(own.response(stored).lease, 7);
+        let compare = own.request(Compare {
+            target_union: Some(TargetUnion::Lease(7)),
+            ..Default::default()
+        });
+        assert_eq!(compare.target_union, Some(TargetUnion::Lease(lease)));
     }
 }
