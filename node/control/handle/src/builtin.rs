@@ -2,7 +2,7 @@
 
 use crate::Handle;
 use access::AuthMode;
-use base::types::{Consistency, ServiceId, WorkerId};
+use base::types::{Consistency, ServiceId, TaskId, WorkerId};
 use fleet::Fleet;
 use identity::rights::{Kind, Role};
 use identity::{Grant, Peer, Subject};
@@ -11,6 +11,7 @@ use service::Spec;
 pub use service::builtin::Builtin;
 use service::networks::may_reach;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tls::builtin::{ProxyRequest, Tenant};
 use tokio::io::AsyncWriteExt;
 
@@ -50,18 +51,21 @@ impl Handle {
         Ok(tenant)
     }
 
-    /// Whether the service and the worker still exist. Checked with each request.
+    /// Whether the service still exists, and the worker has a task that may use it. Checked with
+    /// each request.
     pub fn accepts_tenant(&self, tenant: &Tenant) -> bool {
         let cluster = self.cluster();
-        let is_trusted = match tenant.peer.as_deref() {
-            Some(peer) => {
-                let worker = self.worker_of(peer);
-                worker.is_some_and(|id| cluster.fleet.worker_details.contains_key(&id))
-                    && !self.is_revoked(peer)
-            }
-            None => self.auth_mode() != AuthMode::Required,
+        let Some(spec) = builtin_spec(&cluster.fleet, tenant.service) else {
+            return false;
         };
-        is_trusted && builtin_spec(&cluster.fleet, tenant.service).is_some()
+        let Some(peer) = tenant.peer.as_deref() else {
+            return self.auth_mode() != AuthMode::Required;
+        };
+        self.worker_of(peer).is_some_and(|worker| {
+            cluster.fleet.worker_details.contains_key(&worker)
+                && !self.is_revoked(peer)
+                && has_caller(&cluster.fleet, worker, spec, &tenant.last_caller)
+        })
     }
 
     fn tenant(&self, service: ServiceId, peer: Option<&Peer>, protocol: Builtin) -> Option<Tenant> {
@@ -70,11 +74,6 @@ impl Handle {
         // TLS accepts the expired certificate of a worker, so that it can be renewed.
         let is_expired = peer.is_some_and(|peer| !peer.is_current(self.clock().wall_ms()));
         if spec.builtin != Some(protocol) || is_expired {
-            return None;
-        }
-        if let Some(peer) = peer
-            && !has_caller(&cluster.fleet, self.worker_of(peer)?, spec)
-        {
             return None;
         }
         let kinds: &[Kind] = match protocol {
@@ -86,6 +85,7 @@ impl Handle {
             service,
             service_name: spec.name.clone(),
             peer: peer.cloned().map(Box::new),
+            last_caller: AtomicU64::default(),
             user: format!("stack.{}", spec.stack.as_ref()?),
             grants: kinds
                 .iter()
@@ -113,10 +113,19 @@ fn builtin_spec(fleet: &Fleet, id: ServiceId) -> Option<&Spec> {
 
 /// Only the worker knows which of its containers calls. But a stolen worker must get no more than
 /// its tasks have, as with secrets.
-fn has_caller(fleet: &Fleet, worker: WorkerId, builtin: &Spec) -> bool {
-    let networks = builtin.networks();
-    fleet.view.tasks.of_worker(worker).any(|task| {
-        let spec = fleet.specs.get(&(task.service, task.version));
-        !task.state.is_end() && spec.is_some_and(|spec| may_reach(&spec.networks(), &networks))
-    })
+fn has_caller(fleet: &Fleet, worker: WorkerId, builtin: &Spec, last: &AtomicU64) -> bool {
+    let (networks, tasks) = (builtin.networks(), &fleet.view.tasks);
+    let likely = tasks.get(&TaskId(last.load(Ordering::Relaxed)));
+    let likely = likely.filter(|task| task.worker == Some(worker));
+    let caller = likely
+        .into_iter()
+        .chain(tasks.of_worker(worker))
+        .find(|task| {
+            let spec = fleet.specs.get(&(task.service, task.version));
+            !task.state.is_end() && spec.is_some_and(|spec| may_reach(&spec.networks(), &networks))
+        });
+    if let Some(task) = caller {
+        last.store(task.id.0, Ordering::Relaxed);
+    }
+    caller.is_some()
 }

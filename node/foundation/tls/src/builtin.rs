@@ -13,6 +13,7 @@ use crate::{AcceptPolicy, Callers, Error, Tls};
 use base::types::ServiceId;
 use identity::{Grants, Peer};
 use rt::Stream;
+use std::sync::atomic::AtomicU64;
 use tokio::io::AsyncReadExt;
 
 pub const CONNECT: [u8; 3] = *b"SWB";
@@ -34,6 +35,8 @@ pub struct Tenant {
     pub service_name: String,
     /// The worker.
     pub peer: Option<Box<Peer>>,
+    /// The id of a task on that worker that may use the service. It saves a search per request.
+    pub last_caller: AtomicU64,
     /// For quotas, the memory budget and events.
     pub user: String,
     /// The server adds it to each name in a request, and removes it in responses.

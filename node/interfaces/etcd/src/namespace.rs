@@ -203,6 +203,7 @@ mod tests {
             service: base::types::ServiceId(service),
             service_name: String::new(),
             peer: None,
+            last_caller: Default::default(),
             user: String::new(),
             prefix: "p/".to_owned(),
             grants: Default::default(),
