@@ -107,6 +107,8 @@ struct Api {
     audit: access::audit::Recorder,
     diagnostics: cluster::diagnostics::Diagnostics,
     disk_forecast: Mutex<cluster::disk_forecast::DiskForecast>,
+    /// The time of the last snapshot for a backup.
+    backup_time_ms: Mutex<u64>,
     /// Cancelled when the node is stopping.
     closing: CancellationToken,
     /// Used to read task output from workers.
@@ -172,6 +174,7 @@ pub fn serve(
         audit: access::audit::Recorder::default(),
         diagnostics: cluster::diagnostics::Diagnostics::new(env),
         disk_forecast: Mutex::default(),
+        backup_time_ms: Mutex::default(),
         closing: CancellationToken::new(),
         dialer: Dialer {
             net: env.net.clone(),

@@ -11,9 +11,11 @@ use api_types::backup::{
 use api_types::header::WriteHeader;
 use api_types::params::{ALSO_FROM, FIRST_ENTRY, FROM_OFFSET, SNAPSHOT_INDEX, SNAPSHOT_TERM};
 use base::error::Error;
+use base::sync::lock;
 use base::types::Term;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use std::sync::Mutex;
 
 use secrets::PublicKey;
 use state::ClusterState;
@@ -74,7 +76,7 @@ pub(crate) async fn snapshot(call: ApiRequest) -> Result<BackupSnapshot, Error> 
         index: done.index,
         term: done.term,
         revision: done.revision,
-        time_ms: handle.clock().wall_ms(),
+        time_ms: unique_time_ms(&call.api.backup_time_ms, handle.clock().wall_ms()),
         started_ms,
         bytes: done.bytes,
         checksum: done.checksum,
@@ -134,4 +136,20 @@ pub(crate) async fn part(call: ApiRequest) -> Result<SnapshotPart, Error> {
     Ok(SnapshotPart {
         data: STANDARD.encode(bytes),
     })
+}
+
+/// Concurrent backups can share a snapshot, and then only their times keep them from overwriting
+/// each other's objects. A clock that was set back by more than a second is followed.
+fn unique_time_ms(last: &Mutex<u64>, now_ms: u64) -> u64 {
+    let mut last_ms = lock(last);
+    let is_taken = (now_ms..now_ms + 1_000).contains(&*last_ms);
+    *last_ms = if is_taken { *last_ms + 1 } else { now_ms };
+    *last_ms
+}
+
+#[test]
+fn backups_of_the_same_millisecond_get_different_times() {
+    let last = Mutex::default();
+    let times = [5, 5, 6, 9_000, 20].map(|now_ms| unique_time_ms(&last, now_ms));
+    assert_eq!(times, [5, 6, 7, 9_000, 20]);
 }
