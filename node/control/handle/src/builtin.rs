@@ -129,3 +129,35 @@ fn has_caller(fleet: &Fleet, worker: WorkerId, builtin: &Spec, last: &AtomicU64)
     }
     caller.is_some()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use scheduler::model::Task;
+    use service::State;
+
+    #[test]
+    fn a_worker_loses_access_when_its_last_caller_ends() {
+        let mut fleet = state::ClusterState::default().fleet;
+        let (spec, last) = (Spec::new("app", &["a"]), AtomicU64::default());
+        for (id, state, is_allowed) in [
+            (1, State::Running, true),
+            (2, State::Running, true),
+            (1, State::Stopped, true),
+            (2, State::Stopped, false),
+        ] {
+            let task = Task {
+                id: TaskId(id),
+                worker: Some(WorkerId(1)),
+                state,
+                ..Task::default()
+            };
+            fleet
+                .specs
+                .insert((task.service, task.version), Arc::new(spec.clone()));
+            fleet.view.tasks.insert(task.id, task);
+            assert_eq!(has_caller(&fleet, WorkerId(1), &spec, &last), is_allowed);
+            assert!(!has_caller(&fleet, WorkerId(2), &spec, &last));
+        }
+    }
+}
