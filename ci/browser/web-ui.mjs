@@ -319,7 +319,7 @@ await large.addInitScript(([worker, task]) => {
     return real(path, options);
   };
 }, [worker, task]);
-// Processor time, so that a busy machine does not fail the test.
+// CPU time, so that a busy machine does not fail the test.
 const session = await large.context().newCDPSession(large);
 await session.send("Performance.enable", { timeDomain: "threadTicks" });
 const used = async () =>

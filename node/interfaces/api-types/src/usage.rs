@@ -62,7 +62,7 @@ pub struct UsageSample {
     pub memory_bytes: u64,
     /// Only for a machine. It includes the blocks that are reserved for root.
     pub disk_bytes: u64,
-    /// Only for a service: calls through this machine's proxy, and those that failed.
+    /// Only for a service: requests through this machine's proxy, and those that failed.
     pub calls_per_s: f32,
     pub errors_per_s: f32,
 }

@@ -341,7 +341,7 @@ impl<'a> Setup<'a> {
         self.wait("the manager's certificate", made).await
     }
 
-    /// Starts the worker, and sets up the command line. `candidacy` is a manager token.
+    /// Starts the worker, and sets up the CLI. `candidacy` is a manager token.
     async fn finish(
         &mut self,
         record: &mut Record,

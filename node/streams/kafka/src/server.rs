@@ -81,7 +81,7 @@ impl Default for Limits {
     }
 }
 
-/// Learns the name of each answered request, its first error code or 0, its duration, and the
+/// Learns the name of each finished request, its first error code or 0, its duration, and the
 /// client's address.
 pub type Observer = Box<dyn Fn(&'static str, i16, Duration, &str) + Send + Sync>;
 

@@ -29,7 +29,7 @@ macro_rules! node_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns the latest lines of this node's log, which it keeps in memory.
     ShowManagerLog: GET "/v1/admin/log" -> Json<ManagerLogAnswer>,
         Node, Admin, [], [];
-    /// Measures the processor time of each thread of this node. One profile runs at a time.
+    /// Measures the CPU time of each thread of this node. One profile runs at a time.
     ShowProfile: GET "/v1/admin/profile" -> Json<ProfileAnswer>,
         Node, Admin, [PROFILE_MS], [Conflict, ShuttingDown];
     /// Samples the stacks of this node's busy threads, for `pprof`. One profile runs at a time.

@@ -43,7 +43,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     ContinueService: POST "/v1/services/{name}/continue" -> Json<ServiceWritten>,
         Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
     /// Rolls a service back to its previous specification, or to an earlier one. It keeps its
-    /// replicas, and limits for calls that were set without a rollout.
+    /// replicas, and request limits that were set without a rollout.
     RollBackService: POST "/v1/services/{name}/rollback" -> Json<ServiceWritten>,
         Write, Operate(Service) + PreviousSpec, [SERVICE, TO_VERSION, ETAG],
         [NotFound, Conflict, PreconditionFailed];
@@ -57,7 +57,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Explains why tasks of a service are pending, moved or failed.
     ExplainService: GET "/v1/services/{name}/explain" -> Json<ExplainAnswer>,
         Read, Read(Service), [SERVICE], [NotFound];
-    /// Returns the connections to a service by worker and task, and its calls by service.
+    /// Returns the connections to a service by worker and task, and its requests by service.
     ShowServiceTraffic: GET "/v1/services/{name}/traffic" -> Json<TrafficAnswer>,
         Read, Read(Service), [SERVICE], [NotFound];
     /// Makes the open breakers of a service half-open, and ends its ejections, on all workers.
@@ -68,7 +68,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns which service calls which, as the proxies of all workers have counted it.
     ShowTraffic: GET "/v1/traffic" -> Json<CallsAnswer>,
         Read, Read, [], [];
-    /// Sets the share of a service's calls that the proxies let in.
+    /// Sets the share of a service's requests that the proxies let in.
     AdmitCalls: PUT "/v1/services/{name}/admitted" (Json<AdmitRequest>) -> Json<ServiceWritten>,
         Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
     /// Raises that share to 100 percent in checked steps.
@@ -80,7 +80,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Watches them. Streams server-sent events: `put` with all of them, `progress` and `error`.
     WatchSwitches: GET "/v1/watch/switches" -> Events,
         Stream, Read, [CONSISTENCY, MAX_AGE_MS], [NotLeader, Timeout, TooStale];
-    /// Sets the degradation level: proxies refuse calls to services of lower classes.
+    /// Sets the degradation level: proxies refuse requests to services of lower classes.
     SetDegradation: PUT "/v1/switches/degradation" (Json<DegradationRequest>) -> Json<WriteHeader>,
         Write, Admin, [], [Conflict];
     /// Switches a feature or a category on or off.
@@ -114,7 +114,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     ShowExec: GET "/v1/tasks/{id}/exec/{exec}" -> Json<ExecOutput>,
         Read, Operate(Service) + Exec, [TASK, EXEC, STDOUT_OFFSET, STDERR_OFFSET],
         [NotFound, Conflict, Unreachable];
-    /// Returns the processor time and memory of tasks, read from their workers.
+    /// Returns the CPU time and memory of tasks, read from their workers.
     ShowUsage: GET "/v1/usage" -> Json<UsageAnswer>,
         Read, Read(Service), [OF_SERVICE, ON_NODE], [NotFound];
     /// Returns what the machines use, and the last hour of a service or a node. Asks the workers.
@@ -142,7 +142,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Lets a drained worker receive tasks again.
     ActivateNode: POST "/v1/nodes/{name}/activate" -> Json<WriteHeader>,
         Write, Admin, [NODE], [NotFound, Conflict];
-    /// Restarts a worker with the program that is installed on its machine. Its tasks keep running,
+    /// Restarts a worker with the binary that is installed on its machine. Its tasks keep running,
     /// except those with a lease.
     RestartWorker: POST "/v1/nodes/{name}/restart" -> Json<RestartAnswer>,
         Write, Admin, [NODE], [NotFound, Conflict, Unreachable];
@@ -233,23 +233,23 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Revokes a token. Nodes that joined with it stay in the cluster.
     RevokeToken: DELETE "/v1/tokens/{id}" -> Json<WriteHeader>,
         Write, Admin + Tokens, [TOKEN], [NotFound];
-    /// Returns whether requests need rights.
+    /// Returns whether requests need permissions.
     ShowAuth: GET "/v1/auth" -> Json<AuthAnswer>,
         Read, Read, [], [];
-    /// Sets whether requests need rights. Requests without them are logged if the mode is `warn`,
-    /// and refused if it is `required`.
+    /// Sets whether requests need permissions. Requests without them are logged if the mode is
+    /// `warn`, and refused if it is `required`.
     SetAuth: PUT "/v1/auth" (Json<AuthRequest>) -> Json<WriteHeader>,
         Write, Admin + AllRights, [], [Conflict];
     /// Replaces the key that encrypts secrets, and the certificate authority. Nothing stops
     /// meanwhile. Nodes get new certificates within minutes.
     RotateKeys: POST "/v1/auth/rotate" (Optional<KeysRequest>) -> Json<WriteHeader>,
         Write, Admin + AllRights, [], [Conflict];
-    /// Returns a short-lived JSON Web Token with the rights of the caller's API key. Every API key
-    /// may do this.
+    /// Returns a short-lived JSON Web Token with the permissions of the caller's API key. Every API
+    /// key may do this.
     IssueSignedToken: POST "/v1/auth/token" (Optional<SignedTokenRequest>) -> Json<SignedTokenIssued>,
         Node, Read, [], [Conflict, Timeout, TooStale, ReadOnly, ShuttingDown, Poisoned];
-    /// Returns a client certificate with the rights of the caller's API key. Every API key may do
-    /// this.
+    /// Returns a client certificate with the permissions of the caller's API key. Every API key may
+    /// do this.
     IssueCertificate: POST "/v1/auth/certificate" (Json<CertificateRequest>) -> Json<CertificateIssued>,
         Node, Read, [], [Conflict, Timeout, TooStale, ReadOnly, ShuttingDown, Poisoned];
     /// Creates an API key. Only this response contains the key itself.

@@ -63,7 +63,7 @@ pub struct Start {
     /// Further host names that clients such as Prometheus use for the worker
     #[arg(long, value_delimiter = ',', value_name = "NAME,...")]
     pub hosts: Vec<String>,
-    /// Address on which published ports answer [default: all, with IPv4 and IPv6; with a loopback
+    /// Address on which published ports listen [default: all, with IPv4 and IPv6; with a loopback
     /// --listen, its host]
     #[arg(long, value_name = "ADDRESS")]
     pub publish_address: Option<String>,

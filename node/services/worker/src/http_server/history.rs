@@ -37,14 +37,14 @@ struct Reading {
     host: HostUsage,
     disk_bytes: u64,
     tasks: Vec<TaskUsage>,
-    /// Calls and errors by service.
+    /// Requests and errors by service.
     calls: BTreeMap<String, (u64, u64)>,
 }
 
 struct Sample {
     at: Instant,
     machine: UsageSample,
-    /// Only those with a task or a call here.
+    /// Only those with a task or a request here.
     services: BTreeMap<String, UsageSample>,
 }
 
