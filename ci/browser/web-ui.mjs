@@ -26,10 +26,21 @@ const page = await browser.newPage({ viewport: { width: 1280, height: 860 }, ign
 const secureUrl = url.replace("http:", "https:");
 page.setDefaultTimeout(20_000);
 page.on("pageerror", (error) => check(false, `script error: ${error.message}`));
-// The browser also logs each refused request, as at the login, or for the log of a removed task.
-page.on("console", (message) => {
-  const isRefusal = /status of 40[34]/.test(message.text()) && message.location().url.includes("/v1/");
-  if (message.type() === "error" && !isRefusal) check(false, `console: ${message.text()} ${message.location().url}`);
+// A poll may race with a removal. Any other 404 is a bug, and so is a 403 before the login.
+const removed = new Set();
+let needsLogin = false;
+const remove = (name) => (removed.add(name), seaworthy("service", "rm", name));
+const json = async (address) => (await fetch(address)).json();
+async function isGone(address) {
+  const task = address.match(/\/v1\/tasks\/(\d+)\/logs/)?.[1];
+  if (!task) return removed.has(address.match(/(?:\/v1\/services\/|service=)([\w-]+)/)?.[1]);
+  const { tasks } = await json(`${url}/v1/tasks`);
+  return tasks?.every(({ id, desired }) => id !== Number(task) || desired !== "run");
+}
+page.on("console", async (message) => {
+  const [status, address] = [message.text().match(/status of (\d+)/)?.[1], message.location().url];
+  const isExpected = status === "403" ? needsLogin : status === "404" && (await isGone(address));
+  if (message.type() === "error" && !isExpected) check(false, `console: ${message.text()} ${address}`);
 });
 page.on("request", (request) => {
   const isOwn = [url, secureUrl].some((own) => request.url().startsWith(own));
@@ -87,7 +98,7 @@ await judge("empty");
 const hint = (await page.locator(".empty code").first().textContent()).split(" ");
 seaworthy(...hint.slice(1));
 await see("3/3");
-seaworthy("service", "rm", "hello");
+remove("hello");
 await see("No services yet");
 seaworthy("service", "create", "web", "--replicas", "4", "--", "sh", "-c", loop);
 seaworthy("service", "create", "mail", "--replicas", "2", "--", "sleep", "1000");
@@ -121,7 +132,7 @@ seaworthy("service", "create", "noisy", "--wait", "--", "sh", "-c", "echo $((6 *
 await go("services/noisy");
 await page.getByRole("link", { name: "noisy.1", exact: true }).click();
 await see("42 missing");
-seaworthy("service", "rm", "noisy");
+remove("noisy");
 
 // The page of a crashing service has its output, and hides the values of its variables.
 seaworthy("service", "create", "crash", "-e", "PASSWORD=swordfish", "--", "sh", "-c", "echo $((6 * 8)) lost; exit 3");
@@ -131,7 +142,7 @@ check((await page.getByText("swordfish").count()) === 0, "values of variables ar
 await judge("crash");
 await click("Show values of variables");
 await see("swordfish");
-seaworthy("service", "rm", "crash");
+remove("crash");
 
 // A stack, with its port and its volume.
 const blogPort = String(Number(new URL(url).port) + 60);
@@ -168,6 +179,7 @@ await click("Remove");
 await judge("remove");
 await page.keyboard.press("Enter");
 check(seaworthy("service", "ls").includes("wiki-app"), "Enter alone removes nothing");
+removed.add("wiki-app");
 await confirm("Remove");
 await see("There is no service with this name");
 
@@ -214,7 +226,6 @@ await page.getByRole("link", { name: "orders" }).click();
 seaworthy("topic", "produce", "orders", "second");
 await page.getByRole("row", { name: /billing.* 2$/ }).waitFor();
 await judge("topic");
-const json = async (address) => (await fetch(address)).json();
 for (const { name, http } of (await json(`${url}/v1/cluster`)).members) {
   const { groups } = await json(`http://${http}/v1/groups?forward=true`);
   const { lag } = await json(`http://${http}/v1/groups/${groups[0].name}?forward=true`);
@@ -276,7 +287,7 @@ await shot("worker-down");
 await page.getByRole("link", { name: "web", exact: true }).click();
 await page.locator(".facts").getByText("8/8").waitFor();
 check(true, "its tasks run elsewhere");
-for (const name of ["report", "stock", "shop"]) seaworthy("service", "rm", name);
+for (const name of ["report", "stock", "shop"]) remove(name);
 
 // With the keyboard only: digits choose pages, `/` the filter, arrows the row.
 await page.keyboard.press("5");
@@ -338,6 +349,7 @@ for (const [path, last] of [["", "[title^=w999]"], ["tasks", "[aria-rowcount='10
 await large.close();
 
 // Login.
+needsLogin = true;
 const key = seaworthy("key", "create", "ann", "--all").match(/swk-\S+/)[0];
 seaworthy("cluster", "auth", "warn");
 for (let tries = 60; ; tries--) {
