@@ -28,7 +28,7 @@ export const Share = ({ have, want }) => html`
   <span class="share ${have < want ? "less" : ""}">
     <span class="number">${have}<span class="dim">/${want}</span></span>
     <span class="bar" aria-hidden="true">
-      <span style=${{ width: `${want ? Math.min(100, (100 * have) / want) : 100}%` }}></span>
+      <span style=${{ width: `${want ? Math.min(100, (100 * have) / want) : 0}%` }}></span>
     </span>
   </span>
 `;
@@ -38,6 +38,9 @@ export const Facts = ({ facts }) => html`
     ${facts.filter(Boolean).map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}
   </dl>
 `;
+
+/** One slow response must not freeze live logs for a minute. */
+const BACKOFF_MS_MAX = 5_000;
 
 /**
  * Calls `read` again and again while the element is shown, less often if it takes long. Returns its
@@ -52,7 +55,7 @@ export function usePoll(read, inputs, pauseMs = 2_000) {
       const next = !document.hidden && (await read().then((value) => ({ value }), (error) => ({ error })));
       if (isOver) return;
       if (next) setResult(next);
-      timer = setTimeout(poll, pauseMs + 4 * (performance.now() - began));
+      timer = setTimeout(poll, pauseMs + Math.min(BACKOFF_MS_MAX, 4 * (performance.now() - began)));
     };
     setResult({});
     poll();

@@ -19,7 +19,7 @@ const COLUMNS = [
   { name: "Name", width: "minmax(7rem, 1.2fr)", cell: (one) => one.name, class: "name" },
   {
     name: "Running",
-    width: "8rem",
+    width: "9rem",
     cell: (one) => html`<${Share} have=${one.running_tasks} want=${one.desired_tasks} />`,
   },
   {

@@ -41,7 +41,7 @@ const SERVICE_COLUMNS = [
   { name: "Service", width: "minmax(7rem, 1.2fr)", cell: (one) => link("services", one.name), class: "links" },
   {
     name: "Running",
-    width: "8rem",
+    width: "9rem",
     cell: (one) => html`<${Share} have=${one.running_tasks} want=${one.desired_tasks} />`,
   },
   {

@@ -31,6 +31,7 @@ export function serviceState(service) {
   const phases = { running: "rolling out", paused: "paused", rolling_back: "rolling back" };
   const phase = phases[service.rollout.phase];
   if (service.removing) return { word: "removing", kind: "busy" };
+  if (service.spec.builtin) return { word: "built in", kind: "ok" };
   if (service.converged && service.mode === "replicated" && service.spec.replicas === 0)
     return { word: "stopped", kind: "off" };
   if (missesTasks(service) && !phase) return { word: "missing tasks", kind: "bad" };
