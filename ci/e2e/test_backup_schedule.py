@@ -78,6 +78,19 @@ def test_two_backups_take_turns_with_the_dump_command(new_cluster):
     assert "backup failed" not in cluster.cli("events")
 
 
+def test_overlapping_backups_that_keep_one_leave_a_whole_backup(new_cluster):
+    cluster, storage = new_cluster(size=1), new_storage()
+    cluster.cli("topic create orders --partitions 4")
+    for number in range(8):
+        cluster.cli(f"topic produce orders record-{number}", seconds=30)
+        with ThreadPoolExecutor() as pool:
+            create = f"backup create --storage {storage} --keep 1"
+            list(pool.map(cluster["m1"].cli, [create, create, f"{create} --full"]))
+        cluster.cli(f"backup verify --storage {storage}")
+    cluster.cli(f"{create} --full")
+    assert len({path.name.split(".")[0] for path in storage.iterdir()}) == 1
+
+
 def test_uploaded_images_share_layers_and_return_on_new_machines(new_cluster):
     cluster, storage = new_cluster(size=1), new_storage()
     base = registry.Layer().copy("/usr/bin/sleep")

@@ -1,5 +1,6 @@
 """Unconfigured Kafka and etcd clients in containers, through `x-builtin`."""
 
+import json
 from pathlib import Path
 
 import pytest
@@ -48,6 +49,20 @@ def test_stacks_with_the_same_names_share_nothing(cluster, shell_in):
     lease = shell_in("red", "etcdctl lease grant 600").split()[1]
     for command in f"lease revoke {lease}", f"lease keep-alive --once {lease}", f"put a b --lease {lease}":
         shell_in("blue", f"! etcdctl {command}", "lease not found")
+    for stack in "red", "blue":
+        # {"ID":7,"TTL":600}: etcdctl cannot choose an id.
+        grant = "echo eyJJRCI6NywiVFRMIjo2MDB9 | base64 -d"
+        shell_in(stack, f'wget -qO- --post-data "$({grant})" http://etcd:2379/v3/lease/grant', '"ID":"7"')
+        shell_in(stack, "etcdctl put leased yes --lease 7")
+    shell_in("blue", "etcdctl lease revoke 7")
+    shell_in("red", "etcdctl lease list", "0000000000000007")
+    (leased,) = json.loads(shell_in("red", "etcdctl get leased -w json"))["kvs"]
+    assert leased["lease"] == 7
+
+    revision = leased["mod_revision"]
+    shell_in("blue", f"etcdctl compact {revision + 1}", "compacted revision")
+    shell_in("blue", f"! etcdctl compact {revision + 1000}", "future revision")
+    shell_in("red", f"etcdctl get leased --rev {revision}", "yes")
     shell_in("blue", 'etcdctl del --prefix ""')
     cluster.cli("kv get _stack/red/etcd/color", "red")
     cluster.cli("topic ls", "_stack.red.kafka.orders")
