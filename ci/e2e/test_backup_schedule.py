@@ -5,7 +5,8 @@ import re
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness import registry, until
+from harness import expect, registry, until
+from test_access import saved, variables
 from test_images import save
 
 
@@ -21,8 +22,8 @@ def fails(machine, arguments, message):
     assert code != 0 and message in output, output
 
 
-def new_storage():
-    storage = Path("backups").resolve()
+def new_storage(name="backups"):
+    storage = Path(name).resolve()
     storage.mkdir()
     return storage
 
@@ -89,6 +90,19 @@ def test_overlapping_backups_that_keep_one_leave_a_whole_backup(new_cluster):
         cluster.cli(f"backup verify --storage {storage}")
     cluster.cli(f"{create} --full")
     assert len({path.name.split(".")[0] for path in storage.iterdir()}) == 1
+
+
+def test_a_standby_warns_until_it_has_its_own_schedule(new_cluster):
+    m1, m4 = new_cluster(size=1)["m1"], new_cluster(size=1, first=4)["m4"]
+    expect("", f"{variables(m4, saved(m4, 'api_key'))} {m1.command} context set m4")
+    m1.cli("context use m1")
+    m1.cli("site pair --primary m1 --standby m4 --mode manual")
+    schedule = "backup schedule set --without-secrets --storage"
+    m1.cli(f"{schedule} {new_storage()}")
+    m4.cli("cluster health", "no backup schedule", seconds=30)
+    m4.cli(f"{schedule} {new_storage('standby')}")
+    m4.cli("backup schedule run", "last good")
+    assert "no backup schedule" not in m4.cli("cluster health")
 
 
 def test_uploaded_images_share_layers_and_return_on_new_machines(new_cluster):
