@@ -246,7 +246,7 @@ impl Model<'_> {
             | Id::PlanService
             | Id::CreateSecret
             | Id::CreateVolume => self.claim(role, kind, owner(kind, name), name),
-            Id::PushImage | Id::WriteImageLayer | Id::ReadImage => {
+            Id::ShowPlatforms | Id::PushImage | Id::WriteImageLayer | Id::ReadImage => {
                 let stack = request
                     .param("image")
                     .and_then(|image| image.split('/').nth(1));

@@ -95,3 +95,18 @@ pub struct ImagePart {
     pub data_base64: String,
     pub last: bool,
 }
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = PlatformsRequest::default())]
+pub struct PlatformsRequest {
+    /// The placement constraints of the service that will run the image.
+    #[serde(default)]
+    pub constraints: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PlatformsAnswer {
+    /// Of the matching workers that run containers, such as `linux/amd64`.
+    pub platforms: Vec<String>,
+}

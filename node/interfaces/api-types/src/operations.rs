@@ -28,7 +28,10 @@ use crate::events::EventsAnswer;
 use crate::exec::{ExecInput, ExecInputWritten, ExecOutput, ExecRequest, ExecStarted};
 use crate::explain::{ExplainAnswer, PlanAnswer};
 use crate::header::{ReadHeader, WriteHeader};
-use crate::images::{ImagePart, ImagesAnswer, PruneAnswer, PushAnswer, PushRequest};
+use crate::images::{
+    ImagePart, ImagesAnswer, PlatformsAnswer, PlatformsRequest, PruneAnswer, PushAnswer,
+    PushRequest,
+};
 use crate::kv::*;
 use crate::logs::LogsAnswer;
 use crate::machines::{SyncAnswer, SyncRequest};

@@ -161,6 +161,9 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns the images that workers have stored, read from the workers.
     ShowImages: GET "/v1/images" -> Json<ImagesAnswer>,
         Read, Read, [ON_NODE], [NotFound, Conflict];
+    /// Returns the platforms to build an image for. The digest in `image` is ignored.
+    ShowPlatforms: POST "/v1/images/platforms" (Json<PlatformsRequest>) -> Json<PlatformsAnswer>,
+        Read, Operate(Service), [IMAGE], [TooLarge, Conflict];
     /// Stores an image on several workers. Repeat the request until the upload is complete.
     PushImage: POST "/v1/images/uploads" (Json<PushRequest>) -> Json<PushAnswer>,
         Read, Operate(Service), [IMAGE], [TooLarge, Conflict];

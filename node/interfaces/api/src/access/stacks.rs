@@ -102,7 +102,7 @@ impl<'a> StackAccess<'a> {
             Id::CreateService | Id::PutService | Id::PlanService | Id::CreateVolume => {
                 return self.check_new(role, kind, &call.json()?);
             }
-            Id::PushImage | Id::WriteImageLayer | Id::ReadImage => {
+            Id::ShowPlatforms | Id::PushImage | Id::WriteImageLayer | Id::ReadImage => {
                 return self.check_uploads(service::uploaded::stack_of(&call.required(&IMAGE)));
             }
             Id::StartImport => return self.check_name(role, kind, &call.required(&VOLUME)),

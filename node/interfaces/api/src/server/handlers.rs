@@ -146,6 +146,7 @@ handlers! {
     WriteExecInput => crate::services::exec::input,
     ShowExec => crate::services::exec::output,
     ShowImages => crate::workers::images::list,
+    ShowPlatforms => crate::workers::uploads::platforms,
     PushImage => crate::workers::uploads::push,
     WriteImageLayer => crate::workers::uploads::write_layer,
     ReadImage => crate::workers::uploads::read,

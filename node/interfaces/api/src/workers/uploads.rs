@@ -6,7 +6,7 @@ use crate::server::request::ApiRequest;
 use crate::services::logs::{Clusters, WorkerRequest, ask, ask_json};
 use crate::workers::nodes;
 use api_types::exec::INCARNATION_HEADER;
-use api_types::images::{ImagePart, PushAnswer, PushRequest};
+use api_types::images::{ImagePart, PlatformsAnswer, PlatformsRequest, PushAnswer, PushRequest};
 use api_types::params::{FROM_OFFSET, IMAGE, LAST_PART, LAYER, ON_NODE};
 use api_types::volumes::ArchiveWritten;
 use base::error::{Code, Error};
@@ -17,7 +17,9 @@ use fleet::Fleet;
 use manager::image_sources::{ranked, source};
 use scheduler::model::Status;
 use serde::Deserialize;
+use service::constraint::Constraint;
 use service::status::Availability;
+use std::collections::BTreeSet;
 use worker_protocol::image_source::{self, BlobRequest};
 use worker_protocol::image_upload::{self, UploadRequest, UploadStatus};
 use worker_protocol::volume::{PART_BYTES_MAX, encode};
@@ -25,11 +27,39 @@ use worker_protocol::volume::{PART_BYTES_MAX, encode};
 const COPIES: usize = 3;
 /// A push succeeds with this many if the other workers fail.
 const COPIES_MIN: usize = 2;
+const CONSTRAINTS_MAX: usize = 1_024;
 
 #[derive(Deserialize)]
 struct Platform {
     os: String,
     architecture: String,
+}
+
+/// The API key of a stack may not list the nodes.
+pub(crate) async fn platforms(
+    call: ApiRequest,
+    body: PlatformsRequest,
+) -> Result<PlatformsAnswer, Error> {
+    reference(&call)?;
+    if body.constraints.len() > CONSTRAINTS_MAX {
+        let message = format!("`constraints` has more than {CONSTRAINTS_MAX} items");
+        return Err(Error::new(Code::TooLarge, message));
+    }
+    let mut rules = Vec::new();
+    for text in &body.constraints {
+        rules.push(Constraint::parse(text).map_err(|why| Error::new(Code::InvalidArgument, why))?);
+    }
+    let (cluster, _) = call.cluster().await?;
+    let mut platforms = BTreeSet::new();
+    for worker in cluster.fleet.view.workers.values() {
+        let holds = |rule: &Constraint| rule.holds(&worker.name, &worker.platform, &worker.labels);
+        if worker.containers && rules.iter().all(holds) {
+            platforms.insert(worker.platform.clone());
+        }
+    }
+    Ok(PlatformsAnswer {
+        platforms: Vec::from_iter(platforms),
+    })
 }
 
 pub(crate) async fn push(call: ApiRequest, body: PushRequest) -> Result<PushAnswer, Error> {

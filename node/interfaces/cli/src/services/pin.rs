@@ -20,6 +20,9 @@ use worker::container::{is_in_registry, is_tag, pin};
 pub(super) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Requests to registries at the same time.
 pub(super) const REQUESTS_MAX: usize = 8;
+/// Stands for the digest of an image that is not built yet.
+pub(crate) const UNBUILT: &str =
+    "@sha256:0000000000000000000000000000000000000000000000000000000000000000";
 /// Hex digits of a digest in a table.
 const SHORT_DIGEST_LEN: usize = 12;
 

@@ -7,13 +7,14 @@ use crate::stacks::args::ApplyStack;
 use crate::workers::image::push_archive;
 use crate::{Context, Error};
 use api_types::Call;
-use api_types::operations::ListNodes;
+use api_types::images::PlatformsRequest;
+use api_types::operations::ShowPlatforms;
+use api_types::params::IMAGE;
 use api_types::services::ServiceInfo;
 use client::remote::Remote;
 use compose::project::{Build, Stack};
-use service::constraint::Constraint;
 use service::{Spec, uploaded};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Keeps a built image off workers of another architecture, also those that join later.
 const PLATFORM_RULE: &str = "node.platform == ";
@@ -60,12 +61,17 @@ impl StackImages<'_> {
 
     /// A dry run builds nothing.
     fn assumed_image(&self, spec: &Spec) -> String {
-        let (stack, name) = (&self.stack.name, &spec.name);
+        let name = &spec.name;
         self.context.note(&format!(
             "note: {name} would be built; a dry run does not show changes of its image"
         ));
         let current = self.current(spec).and_then(|old| old.image.clone());
-        current.unwrap_or_else(|| format!("{}{stack}/{name}@sha256:{:064}", uploaded::PREFIX, 0))
+        current.unwrap_or_else(|| self.unbuilt_image(spec))
+    }
+
+    fn unbuilt_image(&self, spec: &Spec) -> String {
+        let (stack, name) = (&self.stack.name, &spec.name);
+        format!("{}{stack}/{name}{}", uploaded::PREFIX, pin::UNBUILT)
     }
 
     /// By service. One that only names the image of another one shares its build.
@@ -127,26 +133,19 @@ impl StackImages<'_> {
 
     /// The platform of the workers that may run `spec`. Among several, the one that it has now.
     async fn platform(&self, spec: &Spec) -> Result<String, Error> {
-        let (answer, _) = self.remote.list(Call::<ListNodes>::new()).await?;
-        let rules = spec.placement.constraints.iter();
-        let rules = Vec::from_iter(rules.filter_map(|text| Constraint::parse(text).ok()));
-        let mut platforms = BTreeSet::new();
-        for node in &answer.nodes {
-            if let Some(worker) = node.worker.as_ref().filter(|worker| worker.containers)
-                && rules
-                    .iter()
-                    .all(|rule| rule.holds(&node.name, &worker.platform, &worker.labels))
-            {
-                platforms.insert(worker.platform.as_str());
-            }
-        }
+        let request = PlatformsRequest {
+            constraints: spec.placement.constraints.clone(),
+        };
+        let call = Call::<ShowPlatforms>::new().with(&IMAGE, self.unbuilt_image(spec));
+        let (answer, _) = self.remote.call(call.body(&request)).await?;
+        let platforms = Vec::from_iter(answer.platforms.iter().map(String::as_str));
         let old = self
             .current(spec)
             .into_iter()
             .flat_map(|old| &old.placement.constraints);
         let mut old = old.filter_map(|rule| rule.strip_prefix(PLATFORM_RULE));
         let kept = old.find(|platform| platforms.contains(platform));
-        let (name, platforms) = (&spec.name, Vec::from_iter(platforms));
+        let name = &spec.name;
         match (kept, platforms.as_slice()) {
             (Some(platform), _) | (None, &[platform]) => Ok(platform.to_owned()),
             (None, []) => Err(Error::local(
