@@ -1,7 +1,7 @@
 //! Gives the services of a stack a volume for each `VOLUME` of their images, because Compose keeps
 //! these files when it replaces a container.
 
-use super::pin::{REGISTRY_TIMEOUT, REQUESTS_MAX, logged_in};
+use super::pin::{REGISTRY_TIMEOUT, REQUESTS_MAX, UNBUILT, logged_in};
 use super::show;
 use crate::{Context, Error, Exit};
 use client::remote::Remote;
@@ -50,6 +50,7 @@ async fn ask(
     context: &Context,
 ) -> Result<Vec<String>, String> {
     let image = match &spec.image {
+        Some(image) if image.ends_with(UNBUILT) => return Ok(Vec::new()),
         Some(image) if spec.stack.is_some() && !image.starts_with("rootfs:") => image,
         _ => return Ok(Vec::new()),
     };

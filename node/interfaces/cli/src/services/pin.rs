@@ -12,7 +12,7 @@ use compose::project::Upload;
 use futures::{StreamExt, stream};
 use rt::{Images, images};
 use serde_json::{Value, json};
-use service::Spec;
+use service::{Spec, uploaded};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use worker::container::{is_in_registry, is_tag, pin};
@@ -93,6 +93,9 @@ impl PinFlags {
         };
         if when == Resolve::Never {
             return image_volumes::add(specs, None, uploads, remote, context).await;
+        }
+        for spec in specs.iter() {
+            check_upload(spec, remote).await?;
         }
         // Services with the same tag get the same digest, also if the tag moves just now.
         let mut open: BTreeMap<Question, Vec<&mut Spec>> = BTreeMap::new();
@@ -181,6 +184,25 @@ fn repository(image: &str) -> &str {
     let name = image.split('@').next().unwrap_or(image);
     let tagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
     tagged.map_or(name, |(repository, _)| repository)
+}
+
+/// Refuses a new reference to an upload that no worker has. An unreachable worker may have it.
+async fn check_upload(spec: &Spec, remote: &Remote) -> Result<(), Error> {
+    let image = spec.image.as_deref().unwrap_or_default();
+    if !image.starts_with(uploaded::PREFIX) || image.ends_with(UNBUILT) {
+        return Ok(());
+    }
+    let is_missing = !uploaded::is_valid(image)
+        || operator::images::read(remote, image, None, 0)
+            .await
+            .is_err_and(|error| Exit::of(&error) == Exit::NotFound);
+    if is_missing && current_image(spec, remote).await? != spec.image {
+        let message = format!("{}: the image {image} does not exist", spec.name);
+        let hint = "nothing was changed; run `seaworthy image push`, and use the reference that \
+                    it prints, with its digest";
+        return Err(Error::local(message, hint));
+    }
+    Ok(())
 }
 
 async fn current_image(spec: &Spec, remote: &Remote) -> Result<Option<String>, Error> {
