@@ -89,6 +89,8 @@ pub struct Stack {
     pub external_volumes: Vec<String>,
     /// By the name of the service. Its image is provisional until it is built.
     pub builds: BTreeMap<String, Build>,
+    /// The services with `build` whose file leaves the order of updates to `apply`.
+    pub without_update_order: Vec<String>,
 }
 
 /// How the image of a service is built.

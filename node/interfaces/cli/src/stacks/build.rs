@@ -13,6 +13,7 @@ use api_types::params::IMAGE;
 use api_types::services::ServiceInfo;
 use client::remote::Remote;
 use compose::project::{Build, Stack};
+use service::spec::Order;
 use service::{Spec, uploaded};
 use std::collections::BTreeMap;
 
@@ -27,10 +28,16 @@ pub(super) struct StackImages<'a> {
     pub(super) context: &'a Context,
 }
 
+#[derive(Clone)]
+struct BuiltImage {
+    reference: String,
+    has_health_check: bool,
+}
+
 impl StackImages<'_> {
     pub(super) async fn resolve(&self, specs: &mut [Spec]) -> Result<(), Error> {
         let builds = self.choose_builds(specs).await?;
-        let mut done: Vec<(Build, String)> = Vec::new();
+        let mut done: Vec<(Build, BuiltImage)> = Vec::new();
         for spec in specs.iter_mut() {
             let Some(mut build) = builds.get(&spec.name).cloned() else {
                 continue;
@@ -50,23 +57,37 @@ impl StackImages<'_> {
                 Some(same) => done[same].1.clone(),
                 None => self.build(&spec.name, &build).await?,
             };
-            spec.image = Some(image.clone());
+            spec.image = Some(image.reference.clone());
             done.push((build, image));
         }
         let (flags, uploads) = (self.options.pin, &self.stack.uploads);
         flags
             .pin_stack(specs, uploads, self.remote, self.context)
-            .await
+            .await?;
+        // Only now do the services have the volumes of their images.
+        let built = specs
+            .iter_mut()
+            .filter(|spec| builds.contains_key(&spec.name));
+        for (spec, (_, image)) in built.zip(&done) {
+            if self.stack.without_update_order.contains(&spec.name) {
+                choose_update_order(spec, image.has_health_check);
+            }
+        }
+        Ok(())
     }
 
     /// A dry run builds nothing.
-    fn assumed_image(&self, spec: &Spec) -> String {
+    fn assumed_image(&self, spec: &Spec) -> BuiltImage {
         let name = &spec.name;
         self.context.note(&format!(
             "note: {name} would be built; a dry run does not show changes of its image"
         ));
-        let current = self.current(spec).and_then(|old| old.image.clone());
-        current.unwrap_or_else(|| self.unbuilt_image(spec))
+        let current = self.current(spec);
+        let image = current.and_then(|old| old.image.clone());
+        BuiltImage {
+            reference: image.unwrap_or_else(|| self.unbuilt_image(spec)),
+            has_health_check: current.is_some_and(|old| old.update.order == Order::StartFirst),
+        }
     }
 
     fn unbuilt_image(&self, spec: &Spec) -> String {
@@ -162,7 +183,7 @@ impl StackImages<'_> {
         }
     }
 
-    async fn build(&self, service: &str, build: &Build) -> Result<String, Error> {
+    async fn build(&self, service: &str, build: &Build) -> Result<BuiltImage, Error> {
         let mut secrets = BTreeMap::new();
         for (id, name) in &build.secrets {
             let upload = self.stack.uploads.get(name).ok_or_else(|| {
@@ -183,7 +204,24 @@ impl StackImages<'_> {
         };
         let archive = (self.context.builder)(local).await?;
         let pushed = push_archive(&archive.path, stack, name, self.remote, self.context).await?;
-        Ok(pushed.image)
+        Ok(BuiltImage {
+            reference: pushed.image,
+            has_health_check: pushed.has_health_check,
+        })
+    }
+}
+
+/// Stop-first, the default of Compose files, is an outage for as long as the new task starts.
+/// Start-first needs a check that says when that task is ready, and no files that both would write.
+fn choose_update_order(spec: &mut Spec, image_has_check: bool) {
+    let container = &spec.container;
+    let has_check = spec.health.is_some() || (image_has_check && !container.image_health.disable);
+    let is_stateless = spec.volumes.is_empty()
+        && container.devices.is_empty()
+        && container.binds.iter().all(|bind| bind.read_only);
+    if has_check && is_stateless && !spec.is_always_stop_first() {
+        spec.update.order = Order::StartFirst;
+        spec.update.surge_max = std::mem::take(&mut spec.update.unavailable_max);
     }
 }
 
@@ -192,4 +230,24 @@ fn repository(image: &str) -> &str {
     let image = uploaded::repository(image);
     let split = image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
     split.map_or(image, |(name, _)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_stateless_service_with_a_health_check_starts_first() {
+        let chosen = |mut spec: Spec, image_has_check: bool| {
+            let update = &mut spec.update;
+            (update.order, update.surge_max, update.unavailable_max) = (Order::StopFirst, 0, 2);
+            choose_update_order(&mut spec, image_has_check);
+            (spec.update.order, spec.update.surge_max)
+        };
+        let mut spec = Spec::new("web", &[]);
+        assert_eq!(chosen(spec.clone(), true), (Order::StartFirst, 2));
+        assert_eq!(chosen(spec.clone(), false), (Order::StopFirst, 0));
+        spec.volumes.push(compose::anonymous_volume("web", "/data"));
+        assert_eq!(chosen(spec, true), (Order::StopFirst, 0));
+    }
 }

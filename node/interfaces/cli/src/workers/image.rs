@@ -100,6 +100,8 @@ pub(crate) struct PushedImage {
     pub(crate) image: String,
     pub(crate) nodes: Vec<String>,
     pub(crate) sent_bytes: u64,
+    #[serde(skip)]
+    pub(crate) has_health_check: bool,
 }
 
 /// Uploads the layers of a saved image that the cluster lacks.
@@ -166,6 +168,7 @@ pub(crate) async fn push_archive(
         image,
         nodes,
         sent_bytes,
+        has_health_check: saved.has_health_check(),
     })
 }
 

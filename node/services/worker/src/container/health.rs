@@ -30,7 +30,7 @@ pub(super) struct ImageCheck {
 
 impl ImageCheck {
     /// `shell` is the image's `SHELL`. None for `HEALTHCHECK NONE`.
-    fn health(&self, shell: Option<Vec<String>>) -> Option<Health> {
+    pub(super) fn health(&self, shell: Option<Vec<String>>) -> Option<Health> {
         let shell = shell.unwrap_or_else(|| vec!["/bin/sh".to_owned(), "-c".to_owned()]);
         let (kind, words) = self.test.as_ref()?.split_first()?;
         let command = match kind.as_str() {

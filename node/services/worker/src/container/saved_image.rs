@@ -1,7 +1,7 @@
 //! Reads the output of `docker save`, or an OCI archive, for an upload. Call it on an I/O thread.
 #![expect(clippy::disallowed_types, reason = "runs on an I/O thread")]
 
-use super::image::{DOCUMENT_BYTES_MAX, Digest};
+use super::image::{Config, DOCUMENT_BYTES_MAX, Digest};
 use super::tree::invalid;
 use super::upload::manifest_of;
 use flate2::Compression;
@@ -51,6 +51,13 @@ impl SavedImage {
         image.digest = Digest::of(&manifest).to_string();
         image.config = String::from_utf8(config).map_err(io::Error::other)?;
         Ok(image)
+    }
+
+    pub fn has_health_check(&self) -> bool {
+        let parsed = serde_json::from_str::<Config>(&self.config).ok();
+        parsed
+            .and_then(|parsed| parsed.config?.healthcheck?.health(None))
+            .is_some()
     }
 
     /// The size of a layer in the archive.
