@@ -90,13 +90,18 @@ fn build(builder: &str, image: &LocalImage, build: &Build, own_tag: &str) -> io:
             .as_ref()
             .map(|platform| format!("--platform={platform}")),
     );
+    // The OCI format drops HEALTHCHECK. This also reaches a Podman that is installed as `docker`.
+    command.env("BUILDAH_FORMAT", "docker");
     if builder == "docker" {
+        if std::env::var_os("DOCKER_BUILDKIT").is_none() && is_buildkit_opt_in() {
+            command.env("DOCKER_BUILDKIT", "1");
+        }
         command.env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1");
         // Any but the default builder keeps the image to itself.
         command.args(std::env::var_os("BUILDX_BUILDER").map(|_| "--load"));
     } else {
-        // Without the cache no layer is reused, and the OCI format drops HEALTHCHECK.
-        command.args(["--layers", "--format=docker"]);
+        // Without the cache no layer is reused.
+        command.arg("--layers");
     }
     for (number, (id, value)) in image.secrets.iter().enumerate() {
         let variable = format!("BUILD_SECRET_{number}");
@@ -112,6 +117,19 @@ fn build(builder: &str, image: &LocalImage, build: &Build, own_tag: &str) -> io:
         command.arg("--file=-").stdin(file);
     }
     run(command.arg(&build.context))
+}
+
+/// Compose builds with BuildKit, and Dockerfiles rely on it. Docker does so by default from version
+/// 23, where the variable is an error without the buildx plugin.
+fn is_buildkit_opt_in() -> bool {
+    let version = Command::new("docker").arg("--version").output();
+    version.is_ok_and(|version| {
+        let text = String::from_utf8_lossy(&version.stdout);
+        let major = text
+            .split([' ', '.'])
+            .find_map(|word| word.parse::<u32>().ok());
+        major.is_some_and(|major| major < 23)
+    })
 }
 
 /// Without a tag, `docker save` exports all images of the repository.
