@@ -48,7 +48,7 @@ pub type StorageOpener =
 /// Gets an image from Docker, Podman or Buildah.
 pub type Builder = fn(LocalImage) -> BoxFuture<'static, Result<ImageArchive, Error>>;
 
-/// An image in the store of a builder.
+/// An image in the store of a builder, or the path of an archive.
 #[derive(Default)]
 pub struct LocalImage {
     pub name: String,

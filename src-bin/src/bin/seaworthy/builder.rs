@@ -4,8 +4,9 @@ use cli::Error;
 use cli::context::{Build, ImageArchive, LocalImage};
 use rt::net::BoxFuture;
 use std::ffi::OsStr;
-use std::io::{self, Seek, Write};
-use std::os::fd::AsRawFd;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Seek, Write};
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::process::{Command, Stdio};
 
@@ -17,6 +18,13 @@ const VARIABLE: &str = "SEAWORTHY_BUILDER";
 /// Runs on its own thread, so that the client notices connections that close during a long build.
 pub(crate) fn export(image: LocalImage) -> BoxFuture<'static, Result<ImageArchive, Error>> {
     let exporting = tokio::task::spawn_blocking(move || -> Result<ImageArchive, Error> {
+        let name = image.name.as_str();
+        let is_file = name == "-" || std::fs::metadata(name).is_ok_and(|found| !found.is_dir());
+        if image.build.is_none() && is_file {
+            let hint = "create the archive with: docker save --output FILE IMAGE";
+            return open(name)
+                .map_err(|error| Error::local(format!("cannot read {name}: {error}"), hint));
+        }
         let builder = choose(&image)?;
         let failed = |verb: &str, error: io::Error| {
             let message = format!("{builder} cannot {verb} {}: {error}", image.name);
@@ -144,11 +152,33 @@ fn with_tag(name: &str) -> String {
     format!("{name}{tag}")
 }
 
-/// The file has no name, so an interrupted command leaves nothing behind.
+/// An upload seeks in its archive, so a pipe or a compressed file is copied first.
+fn open(name: &str) -> io::Result<ImageArchive> {
+    let file = if name == "-" {
+        File::from(io::stdin().as_fd().try_clone_to_owned()?)
+    } else {
+        File::open(name)?
+    };
+    let is_seekable = name != "-" && file.metadata()?.is_file();
+    let mut reader = BufReader::new(file);
+    let is_gzip = reader.fill_buf()?.starts_with(&[0x1f, 0x8b]);
+    if is_seekable && !is_gzip {
+        return Ok(ImageArchive {
+            path: name.into(),
+            guard: Box::new(()),
+        });
+    }
+    let mut copy = temporary_file()?;
+    if is_gzip {
+        io::copy(&mut flate2::bufread::MultiGzDecoder::new(reader), &mut copy)?;
+    } else {
+        io::copy(&mut reader, &mut copy)?;
+    }
+    Ok(archive_of(copy))
+}
+
 fn save(builder: &str, name: &str) -> io::Result<ImageArchive> {
-    // `/tmp` is often in memory.
-    let dir = std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
-    let file = tempfile::tempfile_in(dir).or_else(|_| tempfile::tempfile())?;
+    let file = temporary_file()?;
     let mut command = Command::new(builder);
     match builder {
         "buildah" => command.args(["push", "--quiet", name, "docker-archive:/dev/stdout"]),
@@ -156,10 +186,21 @@ fn save(builder: &str, name: &str) -> io::Result<ImageArchive> {
         _ => command.args(["save", name]),
     };
     run(command.stdout(file.try_clone()?))?;
-    Ok(ImageArchive {
+    Ok(archive_of(file))
+}
+
+/// The file has no name, so an interrupted command leaves nothing behind.
+fn temporary_file() -> io::Result<File> {
+    // `/tmp` is often in memory.
+    let dir = std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
+    tempfile::tempfile_in(dir).or_else(|_| tempfile::tempfile())
+}
+
+fn archive_of(file: File) -> ImageArchive {
+    ImageArchive {
         path: format!("/proc/self/fd/{}", file.as_raw_fd()).into(),
         guard: Box::new(file),
-    })
+    }
 }
 
 fn run(command: &mut Command) -> io::Result<()> {

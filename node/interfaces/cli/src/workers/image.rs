@@ -1,6 +1,6 @@
 //! `image`: the images that workers have stored.
 
-use crate::context::{Entry, LocalImage};
+use crate::context::LocalImage;
 use crate::{CommandOutput, Context, Error, Exit, printable, table};
 use api_types::Call;
 use api_types::images::{ImageStatus, NodeImages};
@@ -8,7 +8,6 @@ use api_types::operations::{PruneImages, ShowImages};
 use api_types::params::ON_NODE;
 use clap::Subcommand;
 use client::remote::Remote;
-use compose::project::Files;
 use operator::images::Upload;
 use serde_json::json;
 use std::path::Path;
@@ -26,7 +25,7 @@ pub enum Image {
     },
     /// Upload an image to several workers, and print the reference for services
     Push {
-        /// An image of the local Docker, Podman or Buildah, or a Docker or OCI archive
+        /// An image of the local Docker, Podman or Buildah, or a Docker or OCI archive (- for stdin)
         source: String,
         /// The stack that owns the image, and its name
         #[arg(value_name = "STACK/NAME")]
@@ -56,21 +55,12 @@ pub(crate) async fn run(
         }
         Image::Push { source, name } => {
             let (stack, name) = name.split_once('/').unwrap_or(("", name.as_str()));
-            let mut exported = None;
-            if matches!(
-                context.inspect(&source),
-                Ok(Entry::Missing | Entry::Dir { .. })
-            ) {
-                let local = LocalImage {
-                    name: source.clone(),
-                    ..LocalImage::default()
-                };
-                exported = Some((context.builder)(local).await?);
-            }
-            let file = exported
-                .as_ref()
-                .map_or(Path::new(&source), |archive| archive.path.as_path());
-            let pushed = push_archive(file, stack, name, remote, context).await?;
+            let local = LocalImage {
+                name: source,
+                ..LocalImage::default()
+            };
+            let archive = (context.builder)(local).await?;
+            let pushed = push_archive(&archive.path, stack, name, remote, context).await?;
             context.err("the cluster keeps it for 24 hours, and as long as a service needs it\n");
             Ok(CommandOutput::new(
                 json!(pushed),
@@ -114,7 +104,7 @@ pub(crate) async fn push_archive(
 ) -> Result<PushedImage, Error> {
     let unreadable = |error: std::io::Error| {
         let hint = "create the archive with: docker save --output FILE IMAGE";
-        Error::local(format!("cannot read {}: {error}", file.display()), hint)
+        Error::local(format!("cannot read the archive of {name}: {error}"), hint)
     };
     let closed = |closed: rt::io_thread::Closed| Error::local(closed.to_string(), "");
     let (io_thread, path) = (context.env.io_threads.open("image-push"), file.to_owned());

@@ -32,7 +32,7 @@ impl SavedImage {
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         let members =
-            members(&file).map_err(|_| invalid("it is not an uncompressed tar archive"))?;
+            members(&file).map_err(|_| invalid("it is not a tar archive, plain or with gzip"))?;
         let mut image = SavedImage {
             file,
             members,
