@@ -334,7 +334,9 @@ impl Layer<'_> {
                 if let Some((uid, gid)) = owner {
                     fchown(&file, Some(uid), Some(gid))?;
                 }
-                file.set_permissions(Permissions::from_mode(mode & 0o7777))?;
+                // The worker must read it to copy or serve it. Fedora's /etc/shadow has mode 0.
+                let readable = if self.is_root { 0 } else { 0o400 };
+                file.set_permissions(Permissions::from_mode((mode & 0o7777) | readable))?;
                 if self.is_root {
                     super::file_capabilities::unpack(entry, &file)?;
                 }

@@ -72,7 +72,7 @@ pub(super) async fn unpacked(
         .filter(|_| matches!(source, Source::Registry(_)) && pinned(image).is_some());
     let holders = peers.map(|peers| peers.holders(image, store.secret.as_deref()));
     let mut resolving = Box::pin(store.manifest(image, source));
-    let failure = match store.clock.timeout(SILENCE_KNOWN, &mut resolving).await {
+    let mut failure = match store.clock.timeout(SILENCE_KNOWN, &mut resolving).await {
         Ok(Ok(resolved)) => match store.unpacked(image, source, resolved).await {
             Err(error) if !error.is_permanent && !store.lacks_room.load(Ordering::Relaxed) => {
                 Some(error)
@@ -82,7 +82,7 @@ pub(super) async fn unpacked(
         Ok(Err(error)) => Some(error),
         Err(_) => None,
     };
-    for holder in holders.unwrap_or_default() {
+    for (index, holder) in holders.unwrap_or_default().into_iter().enumerate() {
         let address = holder.source.address.clone();
         let store = Store {
             images: Arc::new(holder.clone()),
@@ -101,6 +101,13 @@ pub(super) async fn unpacked(
             return fetched;
         }
         tracing::info!(image, %address, reason = ?error.message, "a worker cannot supply an image");
+        // No registry explains why an upload is missing. The first holder most likely has it.
+        if index == 0
+            && service::uploaded::stack_of(image).is_some()
+            && let Some(failure) = &mut failure
+        {
+            failure.message += &format!(" ({address}: {})", error.message);
+        }
     }
     match failure {
         Some(error) => Err(error),
