@@ -1,4 +1,5 @@
 //! Builds and exports images with the Docker, Podman or Buildah of this machine.
+#![expect(clippy::disallowed_types, reason = "runs on a blocking thread")]
 
 use cli::Error;
 use cli::context::{Build, ImageArchive, LocalImage};

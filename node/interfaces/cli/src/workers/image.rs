@@ -25,7 +25,7 @@ pub enum Image {
     },
     /// Upload an image to several workers, and print the reference for services
     Push {
-        /// An image of the local Docker, Podman or Buildah, or a Docker or OCI archive (- for stdin)
+        /// An image of the local Docker, Podman or Buildah, a Docker or OCI archive, or - for stdin
         source: String,
         /// The stack that owns the image, and its name
         #[arg(value_name = "STACK/NAME")]
