@@ -55,7 +55,7 @@ fn mode_of_address(
     report: &mut Report,
 ) -> Option<PortMode> {
     match address {
-        "" | "0.0.0.0" => Some(PortMode::Ingress),
+        "" | "0.0.0.0" | "::" | "[::]" => Some(PortMode::Ingress),
         "127.0.0.1" => Some(PortMode::Loopback),
         _ => {
             let why = format!(

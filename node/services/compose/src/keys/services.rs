@@ -210,7 +210,10 @@ impl ServiceReader<'_, '_> {
             "working_dir" => spec.working_dir = Some(report.text(&path, node)),
             "ports" => {
                 for item in report.list(&path, node) {
-                    spec.ports.extend(mounts::ports(&path, item, report));
+                    // Files list a port once for IPv4 and once for IPv6.
+                    let mut ports = mounts::ports(&path, item, report);
+                    ports.retain(|port| !spec.ports.contains(port));
+                    spec.ports.extend(ports);
                 }
             }
             "volumes" => {
