@@ -3,6 +3,7 @@
 import http.server
 import json
 import os
+import re
 import ssl
 import threading
 from pathlib import Path
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from harness import network, shell, until
+from harness.machines import Machine
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -94,3 +96,25 @@ def test_lost_quorum_is_reported_after_a_restart_and_resolved(cluster, receiver)
     until("lost quorum is resolved", lambda: "resolved" in receiver.statuses("no_leader"), 120)
     assert receiver.statuses("no_leader") == ["firing", "resolved"]
     assert receiver.statuses("manager_unreachable") == ["firing"]
+
+
+def test_the_forced_recovery_of_the_handbook_ends_the_incident(cluster, receiver):
+    m1, m2, m3 = cluster
+    cluster.cli(f"webhook set ops {receiver.http}/alertmanager --failures-only")
+    m2.cli("webhook ls")
+    m1.wipe()
+    m3.power_off()
+    until("lost quorum is reported", lambda: receiver.statuses("no_leader"), 90)
+    m2.power_off()
+    for machine in m2, m3:
+        (machine.data / "manager").rename(machine.home / "old")
+    m2.cli(f"cluster recover m2/old m3/old --config {m2.data}/node.toml --yes")
+    m2.boot()
+    m2.cli("backup adopt --yes", seconds=60)
+    m2.cli("node rm --force m1")
+    join = re.search(r"seaworthy (join .*)", m2.cli("cluster invite"))[1]
+    m3.boot(join)
+    cluster.machines.append(Machine(4))
+    cluster["m4"].boot(join)
+    m2.cli("cluster health", "quorum OK (3/3)", 60)
+    until("lost quorum is resolved", lambda: "resolved" in receiver.statuses("no_leader"), 120)

@@ -246,7 +246,7 @@ kinds! {
         "unless it is running, repeat it, or: seaworthy kv import --cancel";
     /// The cluster has two voters.
     TwoVoters "two_voters": Warning Managers "QuorumLost",
-        ["cluster has only two voters"; 2], "seaworthy cluster members add --help";
+        ["cluster has only two voters"; 2], "add a third manager: seaworthy cluster invite";
 }
 
 impl ConditionKind {

@@ -111,6 +111,11 @@ fn recover_partitions(
     let cluster = if options.accepts_loss || losses.is_empty() {
         let (comparison, created) = (source.comparison(), &unfinished.created);
         unfinished.record_recovery(&(options.record)(&comparison, created, &losses, &unusable))?;
+        for candidate in &comparison.candidates {
+            if unfinished.inherit_alerts(&candidate.dir) {
+                break;
+            }
+        }
         Some(finish(restorer, unfinished)?)
     } else {
         drop(restorer);

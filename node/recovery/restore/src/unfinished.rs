@@ -8,9 +8,10 @@ use base::types::{Incarnation, NodeId};
 use broker::restore::{Restorer, Target};
 use control::startup::bootstrap::ClusterIdentity;
 use control::startup::persist_identity;
-use host::datadir::{DirLock, Dirs, IdentityFile, RECOVERY_FILE, write_identity_file};
+use host::datadir::{ALERTS_FILE, DirLock, Dirs, IdentityFile, RECOVERY_FILE, write_identity_file};
 use host::groups::restore::RESTORED_POSITION;
 use std::io::ErrorKind;
+use std::path::Path;
 use store::Store;
 use topics::Streams;
 use wal::{HardState, Record, SnapshotMark, Wal};
@@ -45,6 +46,18 @@ impl Unfinished {
         let path = self.dirs.root.join(RECOVERY_FILE);
         let written = base::files::replace(&path, &path.with_extension("new"), report.as_bytes());
         written.map_err(|error| format!("writing {}: {error}", path.display()))
+    }
+
+    /// Copies the alerts that the manager of `old_dir` has sent without quorum, so that the new
+    /// cluster resolves them. Returns whether there were any. An error must not stop a recovery.
+    #[expect(clippy::disallowed_methods, reason = "runs on an I/O thread")]
+    pub(crate) fn inherit_alerts(&self, old_dir: &Path) -> bool {
+        let (from, to) = (old_dir.join(ALERTS_FILE), self.dirs.root.join(ALERTS_FILE));
+        // Root may run this, and the directory's owner can point a link anywhere.
+        !from.is_symlink()
+            && std::fs::read(&from).is_ok_and(|json| {
+                json != b"{}" && base::files::replace(&to, &to.with_extension("new"), &json).is_ok()
+            })
     }
 
     /// Removes what was written, so that another attempt can use the data directory. What is

@@ -469,13 +469,21 @@ async fn register(
     remote: &Remote,
 ) -> Result<bool, Error> {
     let call = Call::<ShowCluster>::new().with(&LINEARIZABLE, true);
-    if remote.call(call).await?.0.feature_level < feature_level::V0_2 {
+    let (cluster, _) = remote.call(call).await?;
+    if cluster.feature_level < feature_level::V0_2 {
         return Ok(false);
     }
     let action = candidacy.map(|token| AgentAction::Volunteer {
         manager_token: token.reveal().to_string(),
     });
+    let is_of_old_cluster = credentials::load(TokenRole::Worker, record)
+        .is_ok_and(|own| own.identity().cluster != cluster.cluster_id);
     let answer = match agent.sync(record, action).await.cloned() {
+        Err(_) if is_of_old_cluster => {
+            let message = "its worker belongs to the cluster before the restore: run \
+                           `seaworthy backup adopt --yes` on a manager";
+            return Err(Error::local(message, ""));
+        }
         // The manager token alone may have been revoked.
         Err(Error::Remote(error)) if error.code == Code::Forbidden && !error.retryable => {
             agent.sync(record, None).await?.clone()
