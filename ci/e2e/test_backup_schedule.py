@@ -50,6 +50,33 @@ def test_backups_need_a_shared_directory_and_outlive_the_leader(new_cluster):
     cluster.cli(f"backup drill --storage {storage} --recovery-key-file key.txt")
 
 
+def test_backups_continue_without_a_machine_and_bring_its_volume_back(cluster):
+    storage = new_storage()
+    schedule = f"backup schedule set --storage {storage} --without-secrets --keep 1"
+    deploy(cluster, "echo 1000 orders > /dump/rows")
+    cluster.cli("topic create single --partitions 3 --replicas 1")
+    cluster.cli("topic create triple --partitions 1")
+    cluster.cli("topic produce triple before")
+    cluster.cli(schedule)
+    cluster.cli("backup schedule run")
+
+    lost = cluster[cluster.json("volume ls")["volumes"][0]["node"]]
+    lost.wipe()
+    survivor = cluster.running()[0]
+    survivor.cli("topic produce triple after", seconds=60)
+    survivor.cli(schedule)
+    for message in "topic single", "volume s-dump":
+        fails(survivor, "backup schedule run", message)
+    assert len(list(storage.glob("*.backup"))) == 2, "the last complete one, and the newest one"
+
+    survivor.cli("topic rm single")
+    survivor.cli(f"node rm --force {lost.name}")
+    survivor.cli(f"backup restore-volumes --storage {storage}", "restored on")
+    survivor.cli("service exec s-db -- cat /dump/rows", "1000 orders", 90)
+    survivor.cli(f"backup restore-topic triple --into copy --storage {storage}")
+    survivor.cli("topic consume copy", "after", 30)
+
+
 def test_health_reports_failed_backups_until_one_succeeds(new_cluster):
     cluster, storage = new_cluster(size=1), new_storage()
     machine = cluster["m1"]

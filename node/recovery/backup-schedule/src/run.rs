@@ -106,6 +106,7 @@ fn options(schedule: BackupSchedule, leader: String) -> Options {
         node: Some(leader),
         tag: Some("scheduled".to_owned()),
         keep: Some(schedule.keep),
+        skips_unavailable_topics: true,
         without_secrets: schedule.without_secrets,
         without_images: schedule.without_images,
         topics: TopicChoice {

@@ -123,11 +123,12 @@ async fn examine(
     ask_others(job, &request, is_directory(&check.location)).await
 }
 
-/// Unless it `needs_all`, managers that do not respond are skipped.
+/// Managers that do not respond are skipped, because each run asks them again. With `needs_one`,
+/// one must respond.
 async fn ask_others(
     job: &Job,
     request: &StorageCheckRequest,
-    needs_all: bool,
+    needs_one: bool,
 ) -> Result<(), String> {
     let (status, mut remote) = (job.handle.status(), job.connect().await?);
     remote.timeout = REQUEST_TIMEOUT;
@@ -140,13 +141,14 @@ async fn ask_others(
         }
     }
     let answers = join_all(asking).await;
+    let is_confirmed = answers.iter().any(Result::is_ok);
     for (name, answer) in names.into_iter().zip(answers) {
         let Err(error) = answer else { continue };
         let why = &error.message;
         if error.code == Code::Conflict {
             return Err(format!("manager {name}: {why}; {ADVICE}"));
         }
-        if needs_all {
+        if needs_one && !is_confirmed {
             return Err(format!(
                 "manager {name} must confirm that it has the same directory: {why}"
             ));

@@ -240,10 +240,37 @@ pub async fn order_last(storage: &Storage, new: &mut Manifest) -> Result<(), Err
     Ok(())
 }
 
+/// Retention after an incomplete backup, so that a long outage of one machine does not fill the
+/// storage. Beyond the last `keep` backups, it removes only those that lack all that `newest`
+/// lacks: any other may have the last copy of something. Returns their names.
+pub async fn remove_superseded(
+    storage: &Storage,
+    newest: &Manifest,
+    keep: usize,
+) -> Result<Vec<String>, Error> {
+    let mut own = manifests_of(storage, newest.cluster).await?;
+    own.retain(|old| old.position() <= newest.position());
+    own.sort_by_key(Manifest::position);
+    let (surplus, kept) = own.split_at(own.len().saturating_sub(keep.max(1)));
+    let (lacking, mut removed) = (newest.failures(), Vec::new());
+    for old in surplus {
+        let failures = old.failures();
+        if lacking.keys().all(|what| failures.contains_key(what)) {
+            let name = old.object_name();
+            storage.delete(&name).await?;
+            removed.push(name);
+        }
+    }
+    if !removed.is_empty() {
+        super::removal::remove_before(storage, kept[0].position()).await?;
+    }
+    Ok(removed)
+}
+
 /// Removes the oldest backups of a cluster, with their topics and the parts of its archive, unless
 /// another backup needs them. Returns the names of those removed.
 ///
-/// `keep` counts only readable backups in which no volume has failed, up to `newest`, which the
+/// `keep` counts only backups that are readable and complete, up to `newest`, which the
 /// caller has verified. A later one belongs to another command, which may still withdraw it.
 pub async fn remove_old(
     storage: &Storage,

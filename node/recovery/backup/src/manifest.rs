@@ -88,9 +88,36 @@ impl Manifest {
         format!("{cluster}-{index:020}-{term}{time}{SUFFIX}")
     }
 
-    /// Whether no volume and no image has failed.
+    /// Whether it has everything that was chosen for it.
     pub fn is_complete(&self) -> bool {
-        self.volumes.iter().all(|volume| volume.error.is_none()) && self.images.errors.is_empty()
+        self.failures().is_empty()
+    }
+
+    /// What was chosen but is missing, such as `volume data`, each with the reason.
+    pub fn failures(&self) -> BTreeMap<String, &str> {
+        let mut failures = BTreeMap::new();
+        for volume in &self.volumes {
+            if let Some(why) = &volume.error {
+                failures.insert(format!("volume {}", volume.name), why.as_str());
+            }
+        }
+        for (image, why) in &self.images.errors {
+            failures.insert(format!("image {image}"), why.as_str());
+        }
+        for (topic, why) in self.topics.iter().flat_map(|topics| &topics.errors) {
+            failures.insert(format!("topic {topic}"), why.as_str());
+        }
+        failures
+    }
+
+    /// The volume `name`, unless it has failed here, or another volume of its snapshot has.
+    pub fn consistent_volume(&self, name: &str) -> Option<&StoredVolume> {
+        let volume = self.volumes.iter().find(|volume| volume.name == name)?;
+        let is_needed = |other: &StoredVolume| {
+            other.name == name || (volume.group.is_some() && other.group == volume.group)
+        };
+        let mut failed = self.volumes.iter().filter(|other| other.error.is_some());
+        (!failed.any(is_needed)).then_some(volume)
     }
 
     pub fn position(&self) -> Position {

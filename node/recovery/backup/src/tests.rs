@@ -7,7 +7,10 @@
 mod log;
 mod topics;
 
-use super::archive::{fetch_snapshot, list, newest_of_each_cluster, remove_old, store};
+use super::archive::{
+    fetch_snapshot, list, newest_of_each_cluster, remove_old, remove_superseded, store,
+};
+use super::volumes::StoredVolume;
 use super::{Error, Manifest};
 use base::member::Member;
 use base::types::{CONTROL_GROUP, ClusterId, Index, Revision, Term};
@@ -241,6 +244,31 @@ async fn retention_keeps_the_newest_backups_of_each_cluster() {
     assert!(left.contains(&other.object_name()) && left.contains(&foreign));
     assert!(left.contains(&unreadable), "it may be of a newer version");
     assert_eq!(left.len(), 4);
+}
+
+#[tokio::test]
+async fn incomplete_backups_displace_only_those_that_lack_as_much() {
+    let (world, mut names, mut removed) = (World::new(), Vec::new(), Vec::new());
+    for (index, failed) in (1..).zip(["", "files", "log", "log", "log"]) {
+        let (path, mut manifest) = snapshot_file(world.home.path(), 1, index, None);
+        for (name, group) in [("tables", Some(0)), ("log", Some(0)), ("files", None)] {
+            manifest.volumes.push(StoredVolume {
+                group,
+                error: (name == failed).then(|| "its worker is down".to_owned()),
+                ..StoredVolume::new(name)
+            });
+        }
+        let usable = ["tables", "files"].map(|name| manifest.consistent_volume(name).is_some());
+        assert_eq!(usable, [failed != "log", failed != "files"]);
+        let stored = store(&world.storage, &world.io_thread, path, &manifest).await;
+        names.push(stored.unwrap().name);
+        removed.extend(
+            remove_superseded(&world.storage, &manifest, 2)
+                .await
+                .unwrap(),
+        );
+    }
+    assert_eq!(removed, names[2..3]);
 }
 
 #[tokio::test]

@@ -22,6 +22,10 @@ pub struct StoredVolume {
     /// How long its writers were frozen. Absent in backups of 0.1, which froze nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause_ms: Option<u64>,
+    /// Equal for the volumes of a backup that share a snapshot, such as a database's tables and its
+    /// log. They are only consistent with each other if they come from one backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<usize>,
     /// Why the backup lacks it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,

@@ -62,6 +62,7 @@ pub async fn run(
                 tag,
                 keep,
                 is_full: full,
+                skips_unavailable_topics: false,
                 without_images: volumes.without_images,
                 without_secrets: contents.without_secrets,
                 topics: topics.into(),

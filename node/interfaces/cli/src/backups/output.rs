@@ -150,12 +150,8 @@ pub(crate) fn listing(
     });
     let mut text = table::table(&heading, listed.iter().map(row));
     for backup in listed {
-        let volumes = backup
-            .manifest
-            .iter()
-            .flat_map(|manifest| &manifest.volumes);
-        for failed in volumes.filter(|stored| stored.error.is_some()) {
-            text += &format!("{} lacks the volume {}\n", backup.object.name, failed.name);
+        for (what, _) in backup.manifest.iter().flat_map(Manifest::failures) {
+            text += &format!("{} lacks the {what}\n", backup.object.name);
         }
     }
     // The last archived entry after the newest backup of each cluster.

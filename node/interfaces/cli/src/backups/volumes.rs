@@ -44,6 +44,10 @@ pub fn describe(answer: &mut CommandOutput, manifest: &Manifest, all: &[String])
         answer.text += &format!("FAILED: image {image}: {}\n", printable(why));
         answer.exit = Exit::CheckFailed;
     }
+    for (topic, why) in manifest.topics.iter().flat_map(|topics| &topics.errors) {
+        answer.text += &format!("FAILED: topic {topic}: {}\n", printable(why));
+        answer.exit = Exit::CheckFailed;
+    }
     answer.json["images"] = json!(Vec::from_iter(manifest.images.configs.keys()));
     answer.json["images_failed"] = json!(manifest.images.errors);
     answer.json["volumes"] = json!(manifest.volumes);

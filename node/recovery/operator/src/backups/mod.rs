@@ -22,7 +22,7 @@ use api_types::operations::{
 };
 use api_types::params::{FROM_OFFSET, SNAPSHOT_INDEX, SNAPSHOT_TERM};
 use backup::Manifest;
-use backup::archive::{order_last, remove_old, store};
+use backup::archive::{order_last, remove_old, remove_superseded, store};
 use backup::private_dir::PrivateDir;
 use backup::removal::find_missing;
 use base64::Engine;
@@ -66,6 +66,8 @@ pub struct Options {
     pub keep: Option<u32>,
     pub without_secrets: bool,
     pub topics: TopicChoice,
+    /// A topic that cannot be read makes the backup incomplete, instead of preventing it.
+    pub skips_unavailable_topics: bool,
     /// Copies all records again, also those that the last backup has.
     pub is_full: bool,
     pub volumes: volumes::VolumeChoice,
@@ -167,10 +169,11 @@ async fn try_create(
         storage.delete(&object.name).await.map_err(local)?;
         return Ok(None);
     }
-    // An older backup may have the last copy of a volume that this one lacks.
-    let is_whole = manifest.is_complete();
-    let removed = match wanted.keep.filter(|_| is_whole) {
-        Some(keep) => remove_old(storage, manifest.position(), keep as usize).await,
+    let removed = match wanted.keep {
+        Some(keep) if manifest.is_complete() => {
+            remove_old(storage, manifest.position(), keep as usize).await
+        }
+        Some(keep) => remove_superseded(storage, &manifest, keep as usize).await,
         None => Ok(Vec::new()),
     };
     let removed = removed.map_err(local)?;
@@ -188,19 +191,13 @@ pub fn report(result: &Result<Created, Error>) -> BackupReport {
         Ok(created) => created,
         Err(error) => return BackupReport::failed(reason(error)),
     };
-    let (mut volumes, mut errors) = (Vec::new(), Vec::new());
-    for volume in &created.manifest.volumes {
-        match &volume.error {
-            Some(why) => errors.push(format!("volume {}: {why}", volume.name)),
-            None => volumes.push(volume.name.clone()),
-        }
-    }
-    for (image, why) in &created.manifest.images.errors {
-        errors.push(format!("image {image}: {why}"));
-    }
+    let volumes = created.manifest.volumes.iter();
+    let stored = volumes.filter(|volume| volume.error.is_none());
+    let failures = created.manifest.failures().into_iter();
+    let errors = Vec::from_iter(failures.map(|(what, why)| format!("{what}: {why}")));
     BackupReport {
         name: created.object.name.clone(),
-        volumes,
+        volumes: stored.map(|volume| volume.name.clone()).collect(),
         error: (!errors.is_empty()).then(|| errors.join("; ")),
     }
 }

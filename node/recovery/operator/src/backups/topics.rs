@@ -1,7 +1,7 @@
 //! The topics of a backup: copies partitions from their leaders to the storage, and verifies them.
 //! `docs/internals/decisions/topics-in-backups.md` has the reasons.
 
-use super::Options;
+use super::{Options, reason};
 use crate::local;
 use api_types::Call;
 use api_types::backup::{BackupPartition, BackupRecords, BackupSnapshot, BackupTopic};
@@ -14,13 +14,15 @@ use backup::topics::{
     Definition, OBJECT_BYTES, PartitionWriter, StoredPartition, StoredTopics, Topics,
     remove_unfinished,
 };
+use base::sync::lock;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::remote::{Error, Remote};
 use futures::{StreamExt, TryStreamExt};
 use rt::storage::Storage;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use stream::backup::{Checkpoint, CompactionBounds};
@@ -99,6 +101,7 @@ pub(crate) async fn store(
     let chosen = partitions
         .iter()
         .filter(|partition| choice.includes(&partition.topic) && partition.restore.is_none());
+    let errors = Mutex::new(BTreeMap::new());
     let sources = chosen.map(|partition| {
         let mut remote = remote.starting_with(partition.leader_http.as_deref());
         remote.timeout = remote.timeout.max(REQUEST_TIMEOUT);
@@ -106,6 +109,7 @@ pub(crate) async fn store(
             remote,
             partition,
             base: base.as_ref(),
+            errors: wanted.skips_unavailable_topics.then_some(&errors),
         }
     });
     let sources: Vec<Source<'_>> = sources.collect();
@@ -120,14 +124,26 @@ pub(crate) async fn store(
     stored.sort_by(|partition, other| {
         (&partition.topic, partition.partition).cmp(&(&other.topic, other.partition))
     });
-    let is_left_out = |name: &&str| !choice.includes(name);
-    let left_out = names.into_iter().filter(is_left_out).map(str::to_owned);
+    let errors = lock(&errors).clone();
+    stored.retain(|partition| !has_failed(&errors, &partition.topic));
+    let is_left_out = |name: &&str| !choice.includes(name) || has_failed(&errors, name);
+    let left_out = names
+        .into_iter()
+        .filter(is_left_out)
+        .map(str::to_owned)
+        .collect();
     manifest.topics = Some(Topics {
-        left_out: left_out.collect(),
+        left_out,
+        errors,
         partitions: stored,
         definitions: taken.topics.iter().map(definition).collect(),
     });
     Ok(())
+}
+
+/// A topic is stored whole or not at all, and needs the states of transactions in [`OFFSETS`].
+fn has_failed(errors: &BTreeMap<String, String>, topic: &str) -> bool {
+    errors.contains_key(topic) || errors.contains_key(OFFSETS)
 }
 
 /// The newest backup of the cluster of `new` that has partitions.
@@ -188,7 +204,7 @@ async fn copy_all(
         let coordinator = &coordinator;
         copying.push(async move {
             begun.fetch_add(1, Ordering::Relaxed);
-            source.copy(checkpoint, coordinator, backup).await
+            source.or_skip(source.copy(checkpoint, coordinator, backup).await)
         });
     }
     let copying = futures::stream::iter(copying).buffer_unordered(COPIES_MAX);
@@ -227,7 +243,10 @@ async fn take_checkpoints<'s, 'a>(
         let mut taking = Vec::new();
         for source in sources {
             if (source.partition.topic == OFFSETS) == is_offsets {
-                taking.push(async move { Ok::<_, Error>((source, source.checkpoint().await?)) });
+                taking.push(async move {
+                    let checkpoint = source.or_skip(source.checkpoint().await)?;
+                    Ok::<_, Error>((source, checkpoint))
+                });
             }
         }
         let mut taking = futures::stream::iter(taking).buffer_unordered(CHECKPOINTS_MAX);
@@ -238,22 +257,27 @@ async fn take_checkpoints<'s, 'a>(
     Ok(taken)
 }
 
-/// A partition in the cluster. Its methods return none if its topic was removed.
+/// A partition in the cluster. Its methods return none if its topic was removed or skipped.
 struct Source<'a> {
     /// Tries its leader first.
     remote: Remote,
     partition: &'a BackupPartition,
     /// The backup whose records are not copied again.
     base: Option<&'a StoredTopics>,
+    /// Why topics are skipped. None if a failure ends the backup.
+    errors: Option<&'a Mutex<BTreeMap<String, String>>>,
 }
 
 impl Source<'_> {
     async fn checkpoint(&self) -> Result<Option<Checkpoint>, Error> {
+        if self.is_skipped() {
+            return Ok(None);
+        }
         let call = Call::<ReadBackupCheckpoint>::new()
             .with(&TOPIC, self.partition.topic.clone())
             .with(&PARTITION, u64::from(self.partition.partition));
         let answer = self.remote.call(call).await;
-        let Some(data) = answer.map_err(|error| self.failed(error))?.0.data else {
+        let Some(data) = answer.map_err(|error| self.failed(reason(&error)))?.0.data else {
             return Ok(None);
         };
         let data = STANDARD.decode(data).map_err(|error| self.failed(error))?;
@@ -262,12 +286,15 @@ impl Source<'_> {
     }
 
     async fn read(&self, offset: i64) -> Result<Option<BackupRecords>, Error> {
+        if self.is_skipped() {
+            return Ok(None);
+        }
         let call = Call::<ReadBackupRecords>::new()
             .with(&TOPIC, self.partition.topic.clone())
             .with(&PARTITION, u64::from(self.partition.partition))
             .with(&BACKUP_OFFSET, offset.unsigned_abs());
         let answer = self.remote.call(call).await;
-        let (read, _) = answer.map_err(|error| self.failed(error))?;
+        let (read, _) = answer.map_err(|error| self.failed(reason(&error)))?;
         Ok((read.group == Some(self.partition.group)).then_some(read))
     }
 
@@ -332,10 +359,26 @@ impl Source<'_> {
         Ok(())
     }
 
+    fn is_skipped(&self) -> bool {
+        self.errors
+            .is_some_and(|errors| has_failed(&lock(errors), &self.partition.topic))
+    }
+
+    /// Errors of the storage always end the backup.
+    fn or_skip<T>(&self, result: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
+        match (result, self.errors) {
+            (Err(Error::Partition { message, .. }), Some(errors)) => {
+                lock(errors).insert(self.partition.topic.clone(), message);
+                Ok(None)
+            }
+            (result, _) => result,
+        }
+    }
+
     fn failed(&self, why: impl std::fmt::Display) -> Error {
         let (topic, number) = (&self.partition.topic, self.partition.partition);
         Error::Partition {
-            message: format!("no backup was created: partition {number} of topic {topic}: {why}"),
+            message: format!("cannot back up partition {number} of topic {topic}: {why}"),
             hint: format!(
                 "for a backup without it, use --exclude-topic {topic} or --without-topics"
             ),

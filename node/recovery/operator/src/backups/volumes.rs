@@ -121,9 +121,10 @@ pub(super) async fn store(
             copying.await;
             Ok(())
         };
-        if let Err(error) = copied {
-            for &at in &group {
-                manifest.volumes[at].error = Some(reason(&error));
+        for &at in &group {
+            manifest.volumes[at].group = (group.len() > 1).then_some(group[0]);
+            if let Err(error) = &copied {
+                manifest.volumes[at].error = Some(reason(error));
             }
         }
     }
@@ -232,6 +233,9 @@ pub struct Restore<'a> {
 
 impl Restore<'_> {
     /// Returns what has become of each volume, also of lost ones that the backup lacks.
+    ///
+    /// Scheduled backups go on after a machine has died, without its volumes. So a volume that has
+    /// failed comes from the last earlier backup that has it.
     pub async fn run(
         &self,
         backup: Option<String>,
@@ -239,12 +243,22 @@ impl Restore<'_> {
         if self.into.is_some() && self.volumes.len() != 1 {
             return Err(Error::usage("--into needs exactly one --volume", ""));
         }
+        // Live files are never overwritten from another backup than the named one.
+        let is_exact = backup.is_some() && self.replace;
         let manifest = find(self.storage, backup, Until::default())
             .await?
             .manifest
             .map_err(local)?;
         let names = Vec::from_iter(manifest.volumes.iter().map(|stored| stored.name.clone()));
         check_known(&self.volumes, &names, "the backup")?;
+        let mut candidates = Vec::new();
+        if !is_exact && !manifest.is_complete() {
+            candidates = manifests_of(self.storage, manifest.cluster)
+                .await
+                .map_err(local)?;
+            candidates.retain(|other| other.position() <= manifest.position());
+            candidates.sort_by_key(Manifest::position);
+        }
         let present = self
             .remote
             .list(Call::<ListVolumes>::new())
@@ -274,7 +288,11 @@ impl Restore<'_> {
             if self.volumes.is_empty() || self.volumes.contains(&stored.name) {
                 let name = self.into.as_ref().unwrap_or(&stored.name);
                 let now = present.iter().find(|volume| volume.name == *name);
-                let result = self.restore(&manifest, stored, name, now, &specs).await;
+                let mut newest_first = candidates.iter().rev();
+                let (source, stored) = newest_first
+                    .find_map(|other| Some((other, other.consistent_volume(&stored.name)?)))
+                    .unwrap_or((&manifest, stored));
+                let result = self.restore(source, stored, name, now, &specs).await;
                 results.insert(name.clone(), result.map_err(|error| reason(&error)));
             }
         }
@@ -342,11 +360,12 @@ impl Restore<'_> {
         };
         let written = writing.await;
         let node = import.finish(written).await?.node.unwrap_or_default();
+        let age_s = self.remote.clock.wall_ms().saturating_sub(manifest.time_ms) / 1_000;
+        let (hours, minutes) = (age_s / 3_600, age_s / 60 % 60);
+        let done = format!("restored on {node} from {backup}, which is {hours}h {minutes}m old");
         Ok(match stored.changed_files {
-            0 => format!("restored on {node}"),
-            count => {
-                format!("restored on {node}; WARNING: {count} files had changed during the backup")
-            }
+            0 => done,
+            count => format!("{done}; WARNING: {count} files had changed during the backup"),
         })
     }
 }
