@@ -369,7 +369,8 @@ fn volume_fits(
     let there = view.workers.get(&place);
     let unavailable_reason = match there.map(|there| (there.status, there.availability)) {
         None if view.removed.contains_key(&place) => {
-            "which was removed (use `backup restore-volumes`, or `volume rm` to abandon the volume)"
+            "which was removed (use `backup restore-volumes`, join it again with its disk, or use \
+             `volume rm` to abandon the volume)"
         }
         None => "use `backup restore-volumes`, or `volume rm` to abandon the volume",
         Some((Status::Down, _)) => "which is down",

@@ -200,8 +200,8 @@ fn listing(volumes: &[VolumeInfo]) -> String {
         let state = match &volume.transfer {
             Some(transfer) if transfer.import => Some(format!("importing on {}", transfer.node)),
             Some(transfer) => Some(format!("moving to {}", transfer.node)),
-            None if volume.node_removed => Some("removed".to_owned()),
             None if volume.lost => Some("files lost".to_owned()),
+            None if volume.node_removed => Some("removed".to_owned()),
             None => volume.worker_path.as_deref().map(crate::printable),
         };
         if let Some(state) = state {

@@ -7,8 +7,8 @@ use access::Access;
 use base::config::is_forbidden_ip;
 use base::error::Refusal;
 use base::records::{CommandResult, EntryContext, Refused, refuse};
-use base::types::{Epoch, TaskId, WorkerId};
-use scheduler::model::{Status, Worker};
+use base::types::{Epoch, Incarnation, TaskId, WorkerId};
+use scheduler::model::{Status, Volume, Worker};
 use service::State;
 use worker_protocol::report::{Identity, MachineInfo};
 
@@ -91,6 +91,9 @@ impl Fleet {
             self.resend_image_sources(at);
         }
         self.emit_registration(id, &who, old_epoch, was_ready, at);
+        if !matches!(who, Registrant::Known(_)) && at.feature_level >= base::feature_level::V0_2 {
+            self.reclaim_volumes(id, worker_state.identity.incarnation, at);
+        }
         for (&task, seen) in &worker_state.tasks {
             self.apply_report(id, task, seen, at);
         }
@@ -271,6 +274,25 @@ impl Fleet {
             Registrant::Known(_) => return,
         };
         self.emit(kind, id, message, at);
+    }
+
+    /// Gives `worker` the volumes that stayed on its disk when it was removed. A volume that was
+    /// restored or abandoned meanwhile no longer names that disk, so stale files never return.
+    fn reclaim_volumes(&mut self, worker: WorkerId, disk: Incarnation, at: EntryContext) {
+        let orphans = self.view.volumes.values().filter(|volume| {
+            let removed = volume.worker.and_then(|id| self.view.removed.get(&id));
+            // An import in progress would delete the files, to which nobody has agreed.
+            volume.transfer.is_none() && removed.is_some_and(|removed| removed.incarnation == disk)
+        });
+        for volume in Vec::from_iter(orphans.cloned()) {
+            let name = self.view.worker_name(worker);
+            let message = format!("worker {name} has rejoined with volume {}", volume.name);
+            self.emit("node.updated", worker, message, at);
+            self.store_volume(Volume {
+                worker: Some(worker),
+                ..volume
+            });
+        }
     }
 
     /// Marks the volumes that were in use on a replaced disk as lost.

@@ -382,6 +382,32 @@ fn explanations_name_removed_workers() {
 }
 
 #[test]
+fn only_the_disk_of_a_removed_worker_gets_its_volumes_back() {
+    for has_disk in [true, false] {
+        let mut test = TestFleet::with_workers(&["w1"]);
+        test.create(with_volume(spec("db", 1), "data"));
+        test.converge();
+        let (old, mut registration) = (test.worker("w1").id, test.registration_of("w1"));
+        test.apply_ok(Command::WorkerRemove {
+            name: "w1".to_owned(),
+            force: true,
+        });
+        test.apply_ok(::access::Command::TokenCreate {
+            hash: hash('b'),
+            ttl_ms: 86_400_000,
+            role: ::access::TokenRole::Worker,
+        });
+        registration.token_hash = Some(hash('b'));
+        if !has_disk {
+            registration.worker_state.identity.incarnation = Incarnation(9);
+        }
+        let (new, _) = test.register_with(registration).unwrap();
+        let volume = test.cluster.fleet.view.volumes.get("data").unwrap();
+        assert_eq!(volume.worker, Some(if has_disk { new } else { old }));
+    }
+}
+
+#[test]
 fn oldest_removed_workers_without_volumes_are_dropped() {
     let mut test = TestFleet::with_workers(&["w1"]);
     let on_w1 = Some("w1".to_owned());
