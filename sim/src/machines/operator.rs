@@ -264,7 +264,11 @@ impl Operator {
             } else {
                 self.try_retire(&format!("node rm {name}"), name).await
             };
-            if result.is_err() {
+            if let Err(failure) = &result {
+                let drain = format!("node drain {name}");
+                if failure.text.contains(&drain) {
+                    self.command(&drain).await;
+                }
                 self.move_volumes(name, &target).await;
             }
             result

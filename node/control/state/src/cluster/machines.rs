@@ -10,8 +10,10 @@ use base::types::Incarnation;
 use cluster_types::machine::{
     MANAGERS_MIN, Machine, MachineChange, MachineStep, MachineUpdate, Machines, ManagerAdmission,
 };
+use scheduler::filter::Requirements;
 use scheduler::model::{Status, Worker};
 use service::constraint::ROLE_LABEL;
+use service::spec::Mode;
 use service::status::Availability;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -257,9 +259,20 @@ impl ClusterState {
         if let Some(worker) = self.fleet.worker(name) {
             // A machine that is down may only be rebooting.
             if !abandons_volumes && let Some(volume) = self.volume_on(worker) {
+                let remedy = match worker.status {
+                    Status::Down => "start it and run `volume move`, unless it is dead",
+                    _ => "first run `volume move` or `volume rm`",
+                };
                 let message = format!(
-                    "machine {name} has volumes, such as {volume}: first run `volume move` or \
-                     `volume rm`; with --force, their services stop until you restore them"
+                    "machine {name} has volumes, such as {volume}: {remedy}; with --force, their \
+                     services stop until you restore them"
+                );
+                return refuse(Refusal::Conflict, message);
+            }
+            if !abandons_volumes && let Some(service) = self.service_pinned_to(worker) {
+                let message = format!(
+                    "service {service} can run only on {name}: first change its constraints, \
+                     label another machine, or stop it with `node drain {name}`"
                 );
                 return refuse(Refusal::Conflict, message);
             }
@@ -405,6 +418,24 @@ impl ClusterState {
             is_arriving || volume.worker == Some(worker.id) && !volume.is_lost
         });
         found.map(|volume| volume.name.clone())
+    }
+
+    /// A service that a drain of `worker` would stop, because no other worker matches it.
+    fn service_pinned_to(&self, worker: &Worker) -> Option<String> {
+        let view = &self.fleet.view;
+        let mut tasks = view
+            .tasks
+            .of_worker(worker.id)
+            .filter(|task| task.is_live());
+        tasks.find_map(|task| {
+            let spec = &view.services.get(&task.service)?.current.spec;
+            let need = Requirements::new(task.service, spec);
+            let mut others = view.workers.values().filter(|other| other.id != worker.id);
+            let is_pinned = spec.mode != Mode::Global
+                && need.is_eligible(worker).is_ok()
+                && others.all(|other| need.matches_constraints(other).is_err());
+            is_pinned.then(|| spec.name.clone())
+        })
     }
 
     fn machine_mut(&mut self, name: &str) -> &mut Machine {
