@@ -108,7 +108,8 @@ impl Agent {
                 if !network::is_reachable(&self.env, &record.worker()).await {
                     return Err(Error::local(
                         "the worker is not running, so it cannot stop its tasks",
-                        "start the machine, or run `seaworthy node rm` on a manager",
+                        "start it with `seaworthy init` or `seaworthy join`, and repeat this \
+                         command; a dead machine is removed with `seaworthy node rm` on a manager",
                     ));
                 }
                 let force = options.force;

@@ -377,7 +377,7 @@ impl<'a> Setup<'a> {
         if !record.is_manager {
             self.host.say(&format!("{name} is ready: it runs tasks."));
             self.host.say(if is_candidate {
-                "It becomes a manager when one is removed with `seaworthy node rm`."
+                "It becomes a manager when the cluster lacks one, as after `seaworthy node rm`."
             } else {
                 "It becomes a manager only with `seaworthy node promote`."
             });
@@ -527,6 +527,12 @@ async fn runs_containers(record: &Record, remote: &Remote) -> Result<bool, Error
         return Err(missing());
     }
     let call = Call::<ShowNode>::new().with(&NODE, record.name.as_str());
-    let (answer, _) = remote.call(call).await?;
+    let answer = match remote.call(call).await {
+        Err(Error::Remote(error)) if error.code == Code::NotFound => {
+            let message = "a removed machine needs an invitation from after its removal";
+            return Err(Error::local(message, ""));
+        }
+        found => found?.0,
+    };
     Ok(answer.node.worker.ok_or_else(missing)?.containers)
 }

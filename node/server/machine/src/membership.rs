@@ -30,7 +30,7 @@ pub(super) fn has_room(record: &Record, members: &[MemberInfo]) -> bool {
     members.len() < MANAGERS || members.iter().any(is_own)
 }
 
-/// Returns false if machines that join at the same time have taken all places.
+/// Returns false if all places are taken, for example by machines that join at the same time.
 pub(super) async fn add_learner(record: &Record, remote: &Remote) -> Result<bool, Error> {
     let (name, peer, http) = (record.name.clone(), record.peer(), record.http());
     let is_similar = |member: &MemberInfo| member.name == name || member.peer == peer;
@@ -51,7 +51,18 @@ pub(super) async fn add_learner(record: &Record, remote: &Remote) -> Result<bool
         return Ok(false);
     };
     let own = &all[rank];
-    if own.name != name || (own.peer != peer && !record.owns_name) {
+    if own.name != name {
+        // It has the address of a dead manager, and is promoted when that one is removed.
+        if all.len() >= MANAGERS && all.iter().all(|member| member.name != name) {
+            return Ok(false);
+        }
+        let other = &own.name;
+        return Err(Error::usage(
+            format!("the cluster has a manager {other} at this address, {peer}"),
+            format!("if that machine is gone, first run `seaworthy node rm {other}`"),
+        ));
+    }
+    if own.peer != peer && !record.owns_name {
         return Err(name_taken(&own.name, &own.peer));
     }
     let is_surplus = rank >= MANAGERS && own.incarnation.0 == 0;
@@ -82,9 +93,8 @@ pub(super) async fn promote(remote: &Remote) -> Result<String, Error> {
     let chosen = || learners().take(missing);
     if let Some(silent) = chosen().find(|member| member.active != Some(true)) {
         let name = &silent.name;
-        let message = format!(
-            "manager {name} does not respond: start it, or run `seaworthy cluster members remove {name}`"
-        );
+        let message =
+            format!("manager {name} does not respond: start it, or run `seaworthy node rm {name}`");
         return Err(Error::local(message, ""));
     }
     for learner in chosen() {
