@@ -199,8 +199,15 @@ impl Roles<'_> {
             Some(Replicas::Needed | Replicas::Stalled) if !can_move => {
                 let reason = "managers without which partitions have no quorum; start them, or \
                               repeat the command with --lose-records";
+                // This manager may have the last replica, from which the topic can be rebuilt.
+                let is_removed = |node: NodeId| !streams.brokers.contains_key(&node);
+                let mut held = streams.with_replica(id);
+                let broken = held.find(|partition| responds && !partition.survives(is_removed));
                 if machine.loses_records {
                     Ok(remove)
+                } else if let Some(partition) = broken {
+                    let topic = &partition.topic;
+                    Err(format!("the repair of topic {topic}; see `cluster health`"))
                 } else {
                     Err(reason.to_owned())
                 }

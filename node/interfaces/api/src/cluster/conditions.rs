@@ -480,11 +480,16 @@ fn of_topics(api: &Api) -> Vec<HealthCondition> {
             cluster.streams.rebuildable(&topic.name).len() as u32,
             rebuild_advice(&topic.name),
         );
+        let lost = cluster.streams.lost_partitions(&topic.name) as u32;
         let (kind, count, what) = if groups.any(|group| cluster.streams.is_restoring(*group)) {
             let what = "wait for `backup restore-topic`; if it was interrupted, run it again";
             (Kind::TopicUnavailable, topic.without_leader, what)
         } else if unavailable > 0 && rebuildable > 0 {
             (Kind::TopicUnavailable, rebuildable, advice.as_str())
+        } else if unavailable > 0 && lost > 0 {
+            let what = "have lost all replicas: use `seaworthy backup restore-topic`, or \
+                        `seaworthy topic rm`";
+            (Kind::TopicUnavailable, lost, what)
         } else if unavailable > 0 {
             let what = "cannot be used: they have no leader";
             (Kind::TopicUnavailable, unavailable, what)

@@ -43,13 +43,24 @@ impl Streams {
             .collect()
     }
 
+    /// The number of partitions of a topic whose voters were all removed.
+    pub fn lost_partitions(&self, name: &str) -> usize {
+        let topic = self.topics.get(name).into_iter();
+        let groups = topic.flat_map(|topic| &topic.partitions);
+        let is_broker = |node: &NodeId| self.brokers.contains_key(node);
+        groups
+            .filter_map(|group| self.partitions.get(group))
+            .filter(|partition| !partition.voters.iter().any(is_broker))
+            .count()
+    }
+
     pub(super) fn request_rebuild(&mut self, name: &str, at: EntryContext) -> Result<(), Refused> {
         self.topic(name).map_err(refused)?;
         let groups = self.rebuildable(name);
         if groups.is_empty() {
             let message = format!(
                 "no partition of topic {name} is down to its last replica. First remove the \
-                 managers with the others: `seaworthy cluster members remove NAME --lose-records`. \
+                 managers with the others: `seaworthy node rm NAME --lose-records`. \
                  If you just have, try again in a minute. \
                  If no replica is left, use `seaworthy backup restore-topic`"
             );
