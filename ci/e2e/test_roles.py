@@ -2,7 +2,7 @@
 
 import re
 
-from harness import expect, until
+from harness import expect, registry, until
 from harness.machines import Machine
 
 
@@ -81,3 +81,45 @@ def test_a_worker_is_promoted_only_on_request(cluster):
     m1.boot()
     until("m1 votes again", lambda: voters(m4) == ["m1", "m2", "m3", "m4"], 90)
     m1.cli("volume inspect files", "m1", seconds=30)
+
+
+def test_a_machine_that_left_returns_with_its_volume(new_cluster):
+    m1, m2 = cluster = new_cluster(size=2)
+    registry.push("library/box:1", registry.Layer(), Cmd=["sleep", "9999"], StopSignal="SIGKILL")
+    pinned = "image: 'box:1', deploy: {placement: {constraints: [node.hostname == m2]}}"
+    cluster.apply("name: s\nservices: {web: {%s}}" % pinned)
+    expect("s-web can run only on m2", f"! {m1.command} node rm m2")
+    cluster.apply("name: t\nservices: {db: {%s, volumes: ['rows:/rows']}}\nvolumes: {rows: }" % pinned)
+    m1.cli("service exec t-db -- sh -c 'echo 42 > /rows/a'")
+
+    def rejoin():
+        m2.power_off()
+        m2.boot(invitation(m1))
+
+    leave = f"leave --force --data-dir {m2.data}"
+    m2.cli(leave, "Its volumes stay")
+    rejoin()
+    m1.cli("service exec t-db -- cat /rows/a", "42", seconds=60)
+
+    m2.power_off()
+    m1.cli("node rm m2 --force")
+    rejoin()
+    m1.cli("service exec t-db -- cat /rows/a", "42", seconds=60)
+
+    m2.cli(f"{leave} --delete-volumes", "Its data is deleted")
+    rejoin()
+    m1.cli("service exec s-web -- true", seconds=60)
+    m1.cli("service explain t-db", "which was removed")
+
+
+def test_a_replacement_joins_at_the_address_of_a_dead_manager(cluster):
+    m1, m2, _ = cluster
+    m1.cli("topic create single --replicas 1 --partitions 3")
+    m2.wipe()
+    m2.boot(f"{invitation(m1)} --name new")
+    expect("records of single would be lost", f"! {m1.command} node rm m2")
+    m1.cli("node rm m2 --lose-records", "managers: m1, m3, new")
+    expect("have lost all replicas", f"! {m1.command} cluster health", seconds=60)
+    m1.cli("topic rm single")
+    m1.power_off()
+    m2.cli("kv put a 1", seconds=60)
