@@ -104,7 +104,7 @@ async fn create_topic(
         number if number > 0 => Ok(usize::try_from(number).ok()),
         _ => refuse(code, why),
     };
-    let shape = Shape {
+    let mut shape = Shape {
         partitions: number(
             i64::from(topic.num_partitions),
             ErrorCode::InvalidPartitions,
@@ -116,6 +116,11 @@ async fn create_topic(
             "a partition needs at least one replica",
         )?,
     };
+    // The application chose its factor for the containers that the built-in service replaces. One
+    // replica would be lost with one machine, and three would be refused on a single machine.
+    if header.session.tenant().is_some() {
+        shape.replicas = shape.replicas.filter(|count| *count > 3);
+    }
     let (user, settings) = (header.caller.user(), settings_of(topic.configs));
     let creating = context
         .broker
