@@ -596,7 +596,11 @@ fn keep_settings_without_keys(new: &mut Spec, old: &Spec) {
 /// Whether `new` cannot run beside `old`, as after a service was renamed.
 fn is_in_the_way(old: &Spec, new: &Spec) -> bool {
     let has_volume = |name: &String| old.volumes.iter().any(|mount| mount.volume == *name);
+    // A former member of its cluster would keep the name, and serve clients from other data.
+    let stack = new.stack.as_deref().unwrap_or_default();
+    let is_old_name = |alias: &String| old.name == format!("{stack}-{alias}");
     old.port_conflict(new).is_some()
+        || (new.builtin.is_some() && new.container.aliases.iter().any(is_old_name))
         || new
             .host_ports()
             .iter()

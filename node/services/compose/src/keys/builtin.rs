@@ -1,18 +1,33 @@
 //! `x-builtin`: the cluster's own Kafka or etcd API replaces a container.
 
-use super::{Report, field};
-use crate::yaml::{Key, Node};
+use super::{Report, dashed, field, value, variables};
+use crate::yaml::{Key, Node, Value};
+use service::Spec;
 use service::builtin::Builtin;
+use service::networks::may_reach;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The keys that say who reaches the service. The others describe the container, for Docker.
 pub(super) const KEPT: [&str; 4] = ["networks", "container_name", "hostname", "labels"];
+/// Settings that have the same list of addresses on all members of one cluster.
+const MEMBERSHIP: [&str; 4] = [
+    "CONTROLLER_QUORUM_VOTERS",
+    "CONTROLLER_QUORUM_BOOTSTRAP_SERVERS",
+    "ZOOKEEPER_CONNECT",
+    "INITIAL_CLUSTER",
+];
+/// The images of servers also run their clients, for example to create topics.
+const CLIENTS: [&str; 4] = ["kafka-topics", "kafka-console", "connect-", "etcdctl"];
+/// How long a topic keeps its records by default.
+const RETENTION_HOURS: i64 = 7 * 24;
 
 /// None for an ordinary service. If its image could be replaced, a note says so.
 pub(super) fn read(name: &Key, service: &Node, report: &mut Report) -> Option<Builtin> {
     let path = format!("services.{}", name.name);
     let Some(node) = field(service, "x-builtin") else {
         let protocol = of_image(field(service, "image")?.text()?)?.name();
-        if report.stack.is_some() {
+        let is_client = |word: &str| CLIENTS.iter().any(|client| word.contains(client));
+        if report.stack.is_some() && !words(service).into_iter().any(is_client) {
             let why = format!(
                 "`x-builtin: {protocol}` would replace this container with the cluster's replicated {protocol} API, which starts empty"
             );
@@ -33,7 +48,200 @@ pub(super) fn read(name: &Key, service: &Node, report: &mut Report) -> Option<Bu
         let why = "`ports` of a built-in service are not published: clients outside use the managers' ports, with an API key";
         report.note(ports.line, &path, why);
     }
+    check_settings(node.line, &path, service, report);
     Some(builtin)
+}
+
+/// Refuses the server settings without which records would be lost, or clients could not connect.
+fn check_settings(line: usize, path: &str, service: &Node, report: &mut Report) {
+    const RETENTION: &str = "built-in topics delete records after 7 days by default. Create the topics with their own `retention.ms` or `cleanup.policy`, and remove this setting";
+    const PLAINTEXT: &str = "clients of a built-in service connect without TLS or SASL, and their worker encrypts the connection. Configure them for plaintext, and remove this setting";
+    for (name, text) in settings(service, report) {
+        let keeps_longer = |units_per_hour: i64| {
+            let covered = 0..=RETENTION_HOURS * units_per_hour;
+            text.parse::<i64>()
+                .is_ok_and(|time| !covered.contains(&time))
+        };
+        let why = match plain_name(&name).as_str() {
+            "LOG_RETENTION_HOURS" if keeps_longer(1) => RETENTION,
+            "LOG_RETENTION_MINUTES" if keeps_longer(60) => RETENTION,
+            "LOG_RETENTION_MS" if keeps_longer(3_600_000) => RETENTION,
+            "LOG_CLEANUP_POLICY" | "CREATE_TOPICS" if text.contains("compact") => RETENTION,
+            "SASL_ENABLED_MECHANISMS" | "SSL_KEYSTORE_FILENAME" | "SSL_KEYSTORE_LOCATION" => {
+                PLAINTEXT
+            }
+            "LISTEN_CLIENT_URLS" if text.contains("https://") && !text.contains("http://") => {
+                PLAINTEXT
+            }
+            "CREATE_TOPICS" | "NUM_PARTITIONS" | "MESSAGE_MAX_BYTES" => {
+                let what = "a built-in service creates topics on first use with the cluster's defaults, and ignores";
+                report.note_item(what, &name);
+                continue;
+            }
+            _ => continue,
+        };
+        report.unsupported(line, path, &format!("{name}: {why}"));
+    }
+}
+
+/// A service of the file that may be a member of a Kafka or etcd cluster.
+struct Server<'a> {
+    key: &'a Key,
+    node: &'a Node,
+    spec: Spec,
+    /// The addresses in its [`MEMBERSHIP`] setting, except those on loopback.
+    peers: Option<BTreeSet<String>>,
+}
+
+impl Server<'_> {
+    fn is_in_cluster_of(&self, other: &Self) -> bool {
+        self.peers == other.peers && self.peers.as_ref().is_some_and(|peers| !peers.is_empty())
+    }
+
+    fn is_separate_from(&self, other: &Self) -> bool {
+        let both = self.peers.as_ref().zip(other.peers.as_ref());
+        both.is_some_and(|(own, others)| own.is_disjoint(others))
+            || !may_reach(&self.spec.networks(), &other.spec.networks())
+    }
+
+    fn image(&self) -> Option<&str> {
+        field(self.node, "image")?.text()
+    }
+}
+
+/// Replaces the members of each cluster by one built-in service that has all their names.
+///
+/// Clients connect to any member. With a namespace for each, they would read different data, and
+/// several would hold the same lock. So a file that leaves the membership in doubt is refused.
+pub(super) fn merge_clusters(specs: &mut Vec<Spec>, nodes: &[(Key, Node)], report: &mut Report) {
+    // An outline has no settings, and no data.
+    if report.project.is_outline || specs.iter().all(|spec| spec.builtin.is_none()) {
+        return;
+    }
+    let mut servers = Vec::new();
+    for (key, node) in nodes {
+        let name = report.full_name(&key.name);
+        if let Some(spec) = specs.iter().find(|spec| spec.name == name).cloned() {
+            let peers = peers(node, report);
+            servers.push(Server {
+                key,
+                node,
+                spec,
+                peers,
+            });
+        }
+    }
+    // The first member names the namespace, which must not depend on the order in the file.
+    servers.sort_by_key(|server| server.spec.name.clone());
+    while let Some(at) = servers
+        .iter()
+        .position(|server| server.spec.builtin.is_some())
+    {
+        let first = servers.remove(at);
+        let name = &first.key.name;
+        servers.retain(|other| {
+            let is_alike = other.spec.builtin == first.spec.builtin;
+            let is_member = other.is_in_cluster_of(&first);
+            let (line, path) = (other.key.line, format!("services.{}", other.key.name));
+            if is_alike && is_member {
+                merge(other, &first.spec.name, specs, report);
+                report.note(line, &path, &format!("in one cluster with {name}, so it is an alias of that service"));
+                return false;
+            }
+            let why = if is_alike && !other.is_separate_from(&first) {
+                format!("it would not share the data of {name}. If they are one cluster, replace it with an alias under `networks` of {name}; otherwise give each its own network")
+            } else if is_member && other.image() == first.image() && field(other.node, "x-builtin").is_none() {
+                format!("it is in one cluster with {name}, which is built in: add the same `x-builtin` here")
+            } else {
+                return true;
+            };
+            report.error(line, &path, &why);
+            false
+        });
+    }
+}
+
+fn merge(member: &Server<'_>, into: &str, specs: &mut Vec<Spec>, report: &mut Report) {
+    let old = &member.spec;
+    specs.retain(|spec| spec.name != old.name);
+    if let Some(spec) = specs.iter_mut().find(|spec| spec.name == into) {
+        if spec.networks() != old.networks() {
+            spec.container.networks = &spec.networks() | &old.networks();
+        }
+        spec.container.aliases.insert(dashed(&member.key.name));
+        spec.container
+            .aliases
+            .extend(old.container.aliases.iter().cloned());
+    }
+    for dependency in report
+        .stack
+        .iter_mut()
+        .flat_map(|stack| &mut stack.dependencies)
+    {
+        if dependency.needs == old.name {
+            into.clone_into(&mut dependency.needs);
+        }
+    }
+}
+
+fn peers(service: &Node, report: &mut Report) -> Option<BTreeSet<String>> {
+    let mut all = settings(service, report).into_iter();
+    let (_, list) = all.find(|(name, _)| MEMBERSHIP.contains(&plain_name(name).as_str()))?;
+    let remote = list.split(',').filter(|peer| {
+        !["localhost", "127.0.0.1", "0.0.0.0"]
+            .iter()
+            .any(|host| peer.contains(host))
+    });
+    Some(remote.map(|peer| peer.trim().to_owned()).collect())
+}
+
+/// The variables and flags of a container that have a value.
+fn settings(service: &Node, report: &mut Report) -> BTreeMap<String, String> {
+    // Errors in these keys are reported only where the container runs.
+    let (errors, notes) = (report.errors.len(), report.notes.len());
+    let files = field(service, "env_file").map(|node| variables::env_files("", node, report));
+    let mut all = files.unwrap_or_default();
+    if let Some(node) = field(service, "environment") {
+        value::environment("", node, &mut all, report);
+    }
+    report.errors.truncate(errors);
+    report.notes.truncate(notes);
+    let words = words(service);
+    for (at, &word) in words.iter().enumerate() {
+        if word.starts_with('-') {
+            let next = words.get(at + 1).copied().unwrap_or_default();
+            let (flag, text) = word.split_once('=').unwrap_or((word, next));
+            all.insert(flag.to_owned(), text.to_owned());
+        }
+    }
+    all.retain(|_, text| !text.is_empty());
+    all
+}
+
+/// One spelling for `--initial-cluster` and `ETCD_INITIAL_CLUSTER`.
+fn plain_name(setting: &str) -> String {
+    let name = ["KAFKA_CFG_", "KAFKA_", "ETCD_"]
+        .into_iter()
+        .find_map(|prefix| setting.strip_prefix(prefix));
+    name.unwrap_or(setting)
+        .trim_start_matches('-')
+        .replace('-', "_")
+        .to_ascii_uppercase()
+}
+
+/// The words of the command line, including those of an inline script.
+fn words(service: &Node) -> Vec<&str> {
+    let nodes = ["entrypoint", "command"]
+        .into_iter()
+        .filter_map(|key| field(service, key));
+    let items = nodes.flat_map(|node| match &node.value {
+        Value::List(items) => items.as_slice(),
+        _ => std::slice::from_ref(node),
+    });
+    items
+        .filter_map(Node::text)
+        .flat_map(str::split_whitespace)
+        .collect()
 }
 
 fn of_image(image: &str) -> Option<Builtin> {
@@ -49,6 +257,68 @@ fn of_image(image: &str) -> Option<Builtin> {
 #[cfg(test)]
 mod tests {
     use super::super::stack_tests::stack;
+
+    fn pair(first: &str, second: &str) -> Result<crate::ParsedFile, String> {
+        let text = format!(
+            "name: s
+services:
+  app: {{image: app, depends_on: [b]}}
+  b: {{image: server, hostname: second, {second}}}
+  a: {{image: server, {first}}}
+"
+        );
+        stack(&text, &[])
+    }
+
+    #[test]
+    fn members_of_one_cluster_share_one_namespace() {
+        for member in [
+            "x-builtin: kafka, environment: [KAFKA_ZOOKEEPER_CONNECT=zoo]",
+            "x-builtin: kafka, environment: {KAFKA_CFG_CONTROLLER_QUORUM_VOTERS: '1@a:1,2@b:1'}",
+            "x-builtin: etcd, command: 'etcd --initial-cluster a=http://a:1,b=http://b:1'",
+        ] {
+            let file = pair(member, member).unwrap();
+            assert_eq!(
+                Vec::from_iter(file.specs.iter().map(|spec| spec.name.as_str())),
+                ["s-a", "s-app"]
+            );
+            assert_eq!(
+                Vec::from_iter(file.specs[0].container.aliases.clone()),
+                ["b", "second"]
+            );
+            assert_eq!(file.stack.unwrap().dependencies[0].needs, "s-a");
+
+            let unmarked = member.split_once(", ").unwrap().1;
+            assert!(pair(member, unmarked).is_err_and(|why| why.contains("add the same")));
+        }
+    }
+
+    #[test]
+    fn two_namespaces_on_one_network_need_evidence() {
+        let single = "x-builtin: etcd, command: '--initial-cluster=a=http://localhost:2380'";
+        assert_eq!(pair(single, single).unwrap().specs.len(), 3);
+        let unknown = pair("x-builtin: etcd", "x-builtin: etcd");
+        assert!(unknown.is_err_and(|why| why.contains("would not share")));
+    }
+
+    #[test]
+    fn settings_that_data_or_clients_depend_on_are_refused() {
+        for (setting, is_accepted) in [
+            ("KAFKA_LOG_RETENTION_HOURS=168", true),
+            ("KAFKA_LOG_RETENTION_HOURS=169", false),
+            ("KAFKA_CFG_LOG_RETENTION_MS=-1", false),
+            ("KAFKA_CREATE_TOPICS=a:1:1", true),
+            ("KAFKA_CREATE_TOPICS=a:1:1:compact", false),
+            ("KAFKA_SASL_ENABLED_MECHANISMS=PLAIN", false),
+        ] {
+            let server = format!("x-builtin: kafka, environment: ['{setting}']");
+            assert_eq!(
+                pair(&server, "x-builtin: etcd").is_ok(),
+                is_accepted,
+                "{setting}"
+            );
+        }
+    }
 
     #[test]
     fn builtin_service_keeps_only_its_names_and_networks() {

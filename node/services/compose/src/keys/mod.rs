@@ -137,6 +137,7 @@ pub(crate) fn read(
                 (specs, members) = services.iter().map(read).unzip();
                 networks::connect(&mut specs, &members, &defined.networks, &mut report);
                 dependencies::order(&mut specs, services, &mut report);
+                builtin::merge_clusters(&mut specs, services, &mut report);
             }
             // These were read above. `version` has no effect in Compose either.
             "volumes" | "secrets" | "configs" | "version" => {}
