@@ -591,6 +591,10 @@ impl Service {
     /// rollout: an incident may depend on them.
     pub fn restored(&self, earlier: &Spec) -> Spec {
         let (current, has_port) = (&self.current.spec, earlier.is_reachable());
+        // A built-in service has no replicas or limits to keep, and cannot take any.
+        if current.builtin.is_some() || earlier.builtin.is_some() {
+            return earlier.clone();
+        }
         let keeps_limits = self.current.has_later_limits && has_port;
         Spec {
             mode: current.mode,

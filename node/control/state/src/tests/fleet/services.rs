@@ -230,6 +230,18 @@ fn rollback_needs_a_previous_version() {
 }
 
 #[test]
+fn rollback_to_or_from_a_builtin_service_restores_its_replicas() {
+    let mut test = TestFleet::new();
+    let with_tasks = spec("web", 2);
+    let builtin = with_tasks.as_builtin(service::builtin::Builtin::Etcd);
+    test.create(with_tasks.clone());
+    let mut web = test.service("web").clone();
+    assert_eq!(web.restored(&builtin), builtin);
+    web.set_spec(builtin, 0);
+    assert_eq!(web.restored(&with_tasks), with_tasks);
+}
+
+#[test]
 fn only_running_rollouts_can_be_paused_and_only_paused_ones_resumed() {
     let mut test = TestFleet::new();
     test.create(spec("web", 2));
