@@ -38,6 +38,11 @@ pub(crate) async fn explain(call: ApiRequest) -> Result<ExplainAnswer, Error> {
         .map(|task| TaskReason::of(&cluster.fleet, &mut explainer, service, task))
         .collect();
     let mut summary = summary(&cluster.fleet, service, &stories, leaderless);
+    if let Some(prefix) = service.current.spec.builtin_prefix() {
+        summary.push(format!(
+            "built in: the managers serve it without tasks, and its data has the prefix {prefix}"
+        ));
+    }
     summary.extend(closed_ports.iter().map(ToString::to_string));
     summary.extend(cuts);
     let now_ms = call.api.clock.wall_ms();

@@ -204,6 +204,11 @@ async fn remove(stack: &str, timeout: Duration, remote: &Remote) -> Result<Comma
     let mounts = services.iter().flat_map(|service| &service.spec.volumes);
     let volumes: BTreeSet<&String> = mounts.map(|mount| &mount.volume).collect();
     text.extend(volumes.iter().map(|name| format!("volume {name} kept\n")));
+    for service in &services {
+        if let Some(prefix) = service.spec.builtin_prefix() {
+            text += &format!("data of {} kept, with the prefix {prefix}\n", service.name);
+        }
+    }
     let names = Vec::from_iter(services.iter().map(|service| &service.name));
     let json = json!({ "services": names, "secrets": secrets, "kept_volumes": volumes });
     Ok(CommandOutput::new(json, text))
