@@ -44,7 +44,9 @@ def test_stacks_with_the_same_names_share_nothing(cluster, shell_in):
         shell_in(stack, "kcat -b kafka:29092 -L", " 1 topics:")
         shell_in(stack, "etcdctl lock mutex echo locked", "locked")
     shell_in("red", "etcdctl member list", "http://1.red-etcd.seaworthy.internal:2379")
-    shell_in("red", "! nc -z -w 3 blue-etcd.seaworthy.internal 2379")
+    version = "wget -qO- http://blue-etcd.seaworthy.internal:2379/version"
+    shell_in("blue", version, "etcdserver")
+    shell_in("red", f"! {version}", "bad address")
 
     lease = shell_in("red", "etcdctl lease grant 600").split()[1]
     for command in f"lease revoke {lease}", f"lease keep-alive --once {lease}", f"put a b --lease {lease}":
@@ -87,3 +89,30 @@ def test_clients_outlive_machines_and_the_ca(cluster, shell_in):
     write("without-m2")
     shell_in("red", "grep -l without-m2 /tmp/watch* | wc -l", "6", 30)
     assert set(shell_in("red", CONSUME, "without-m2", 60).split()) == {"before", "rotated", "without-m2"}
+
+
+def test_a_cluster_of_containers_becomes_one_service_and_rolls_back(new_cluster):
+    cluster = new_cluster(size=1)
+    registry.push("library/member:1", registry.Layer().copy("/usr/bin/etcdctl"), StopSignal="SIGKILL",
+                  Env=["PATH=/usr/bin:/bin"], Cmd=["sleep", "1d"])
+    compose = """
+name: s
+services:
+  app: {image: 'member:1', depends_on: [etcd1, etcd2]}
+  etcd1: &member
+    image: member:1
+    environment: {ETCD_INITIAL_CLUSTER: 'a=http://etcd1:2380,b=http://etcd2:2380'}
+    x-builtin: %s
+  etcd2: *member
+"""
+    cluster.apply(compose % "false")
+    cluster.apply(compose % "etcd")
+    cluster.cli("service exec s-app -- etcdctl --endpoints etcd1:2379 put color red")
+    get = "service exec s-app -- etcdctl --endpoints etcd2:2379 get color"
+    cluster.cli(get, "red")
+
+    cluster.cli("service rollback s-etcd1 --wait")
+    cluster.cli("service exec s-etcd1 -- true")
+    cluster.cli("service rollback s-etcd1 --wait")
+    cluster.cli(get, "red", 20)
+    assert "data of s-etcd1 kept" in cluster.cli("stack rm s")
