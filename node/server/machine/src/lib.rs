@@ -337,7 +337,19 @@ impl<'a> Setup<'a> {
 
     async fn admin(&mut self, record: &Record) -> Result<Login, Error> {
         let clock = self.env.clock.clone();
-        let made = || std::future::ready(Login::as_admin(record, clock.wall_ms()));
+        let dir = record.node_dir(TokenRole::Manager);
+        let made = || {
+            // A founder creates no cluster while the managers of its former one call it.
+            if record.managers.is_empty() && !dir.join(credentials_file::NAME).exists() {
+                let message = format!(
+                    "it has created no cluster yet. If this address belongs to a manager of a \
+                     running cluster, stop Seaworthy here, move {} away, and {INVITE_HINT}",
+                    record.dir.display()
+                );
+                return std::future::ready(Err(Error::local(message, "")));
+            }
+            std::future::ready(Login::as_admin(record, clock.wall_ms()))
+        };
         self.wait("the manager's certificate", made).await
     }
 
