@@ -35,6 +35,7 @@ struct Content {
     /// When all calls fail, on the clock of the run.
     outage: Range<Duration>,
     can_stall: bool,
+    can_corrupt: bool,
     /// A planted bug: see [`SimObjects::hide_damage`].
     hides_damage: bool,
 }
@@ -58,6 +59,7 @@ impl SimObjects {
             rng,
             outage: begin..begin + length,
             can_stall: true,
+            can_corrupt: true,
             hides_damage: false,
         })))
     }
@@ -71,6 +73,11 @@ impl SimObjects {
     /// No later call stalls.
     pub fn end_stalls(&self) {
         self.content().can_stall = false;
+    }
+
+    /// No later call flips a bit.
+    pub(crate) fn end_corruption(&self) {
+        self.content().can_corrupt = false;
     }
 
     /// From now on, the verification of an upload gets what was sent, without reading the object.
@@ -166,7 +173,8 @@ impl ObjectStore for Connection {
         let name = name.to_owned();
         self.call(move |content, recorder| {
             let mut stored = bytes.to_vec();
-            if !stored.is_empty() && content.rng.random_bool(DAMAGED_UPLOADS) {
+            if !stored.is_empty() && content.rng.random_bool(DAMAGED_UPLOADS) && content.can_corrupt
+            {
                 let at = content.rng.random_range(0..stored.len());
                 // Another bit than in a read, which must not repair it.
                 stored[at] ^= 2;
@@ -194,7 +202,7 @@ impl ObjectStore for Connection {
             } else if content.hides_damage {
                 return Ok(object.sent.clone());
             }
-            if !bytes.is_empty() && content.rng.random_bool(FAILURES) {
+            if !bytes.is_empty() && content.rng.random_bool(FAILURES) && content.can_corrupt {
                 let at = content.rng.random_range(0..bytes.len());
                 bytes[at] ^= 1;
                 recorder.sometimes("remote storage returned a wrong bit");

@@ -108,6 +108,10 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
     world.network.set_capture(capture);
     world.network.add_host(crate::cluster::operator::HOST);
     world.objects.speed_up(scenario.speedup());
+    if monitor.is_some() {
+        // Only the scenario's own faults may raise alerts.
+        world.objects.end_corruption();
+    }
     if plan.planted_bug.is_some_and(|bug| bug.skips_verification()) {
         world.objects.hide_damage();
     }
