@@ -1,12 +1,48 @@
-"""A cluster of version 0.1 keeps its stacks and API keys. `ci/real/upgrade` sets UPGRADE_FROM."""
+"""A cluster of version 0.1 keeps its machines, stacks and API keys. `ci/real/upgrade` sets UPGRADE_FROM."""
 
 import json
 import os
+import signal
+import subprocess
 from pathlib import Path
 
 import pytest
 
-from harness import binary, expect, registry, shell
+from harness import ROOT, binary, expect, registry, run, shell
+
+
+def test_a_recorded_machine_registers_and_backups_continue(workdir, monkeypatch, request):
+    def start(arguments, stop):
+        process = subprocess.Popen([binary(), *arguments.split()], start_new_session=True)
+        request.addfinalizer(lambda: (process.send_signal(stop), process.wait(60)))
+
+    def cli(arguments, prints="", seconds=0):
+        expect(prints, f"{binary()} {arguments}", seconds)
+
+    run("tar", "-xzf", ROOT / "ci/releases/0.1.0/data.tar.gz")
+    http, peer, kafka = (f"127.0.0.1:{port}" for port in range(24500, 24503))
+    authority, key = (Path(name).read_text().strip() for name in ("authority", "api-key"))
+    with open("node.toml", "a") as config:
+        config.write(f"storage.remote = '{workdir}/remote'\n[listen]\n{http=}\n{peer=}\n{kafka=}\n")
+    # The recorded worker, with the files that `join` of 0.1 puts beside it.
+    expect("", "mkdir machine && mv worker machine && mv token machine/worker-token")
+    Path("machine/machine.json").write_text(json.dumps({
+        "name": "w1", "address": "127.0.0.1", "port_base": 8000, "authority": authority,
+        "managers": [{"name": "n1", "peer": peer, "http": http}], "worker_flags": ["--container-network=host"],
+        "is_manager": False, "uses_systemd": False, "is_complete": True}))
+    start("server --config node.toml", signal.SIGTERM)
+    start("join --data-dir machine", signal.SIGQUIT)
+    for name, value in ("ENDPOINTS", http), ("AUTHORITY", authority), ("API_KEY", key):
+        monkeypatch.setenv(f"SEAWORTHY_{name}", value)
+    cli("service logs db", "found treasure", 120)
+    cli("backup create --storage backups --keep 28", seconds=30)  # As the timer of 0.1 does.
+    expect("cluster upgrade", f"! {binary()} node promote w1")
+    cli("cluster upgrade", seconds=30)
+    cli("node promote w1", "w1 is a manager", 30)
+    cli(f"backup schedule set --storage {workdir}/backups --keep 2")
+    cli("backup schedule run")
+    cli("backup verify --storage backups", "is intact")
+    cli("cluster verify")
 
 
 @pytest.mark.skipif("UPGRADE_FROM" not in os.environ, reason="needs the binary of version 0.1")
