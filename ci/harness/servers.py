@@ -91,7 +91,7 @@ class Server:
 
     def reboot(self):
         self.run("systemd-run --on-active=1 --timer-property=AccuracySec=1ms systemctl reboot")
-        until(f"{self.name} shuts down", lambda: self.process.poll() is not None, 300)
+        until(f"{self.name} shuts down", lambda: self.process.poll() is not None, 900)
         run("sync", "--file-system", self.changes)
         self.power_off()
         self.boot()
@@ -192,11 +192,15 @@ def is_cgroup_v2():
 
 
 class VirtualServer(Server):
-    """Debian's own kernel, with only cgroups v2. It needs no KVM, but a free core."""
+    """Debian's own kernel, with only cgroups v2. It needs no KVM.
 
-    AGENT = f"""until [ -e /dev/virtio-ports/agent ] && ip link set eth0 up; do sleep 1; done
+    While it is busy, its clock counts instructions. So a slow host causes no timeouts in it.
+    """
+
+    AGENT = f"""modprobe --all virtio_net virtio_console virtio_rng
+        until [ -e /dev/vport*p1 ] && ip link set eth0 up; do sleep 1; done
         ip address add $1/24 dev eth0; ip route add default via {GATEWAY}; systemd-notify --ready
-        exec 3<>/dev/virtio-ports/agent
+        exec 3<>$(echo /dev/vport*p1)
         echo ready >&3
         while read -r line <&3; do
             {ENVIRONMENT} bash -c "$(base64 -d <<<"$line")" </dev/null >/run/agent.out 2>&1 3>&-
@@ -205,6 +209,7 @@ class VirtualServer(Server):
 
     def __init__(self, number, base):
         super().__init__(number, base)
+        self.mask("systemd-udev-trigger.service")  # It is slow, and the agent loads the drivers.
         self.write("agent", self.AGENT)
         self.write("etc/systemd/system/agent.service",
                    "[Unit]\nBefore=network-online.target\n[Install]\nWantedBy=multi-user.target\n"
@@ -224,7 +229,7 @@ class VirtualServer(Server):
             run("mkfs.ext4", "-q", "-d", self.root, image, "8G")
         port.unlink(missing_ok=True)
         command = f"""setpriv --pdeathsig=KILL qemu-system-x86_64 -accel tcg -cpu qemu64,+rdrand -m 2G
-            -nodefaults -display none -no-reboot -serial file:{self.name}.log -device virtio-rng-pci
+            -icount shift=1 -nodefaults -display none -no-reboot -serial file:{self.name}.log -device virtio-rng-pci
             -kernel {self.base}/vmlinuz -initrd {self.base}/initrd
             -drive file={image},format=raw,if=virtio,cache=unsafe
             -netdev tap,id=lan,ifname={self.name},script=no,downscript=no
@@ -232,10 +237,11 @@ class VirtualServer(Server):
             -chardev socket,id=agent,path={port},server=on
             -device virtio-serial -device virtserialport,chardev=agent,name=agent"""
         flags = "root=/dev/vda rw console=ttyS0 quiet mitigations=off net.ifnames=0 panic=-1"
+        flags += " tsc_early_khz=1000000 no_timer_check cryptomgr.notests"  # These skip busy loops.
         self.process = subprocess.Popen([*command.split(), "-append", flags], stdin=subprocess.DEVNULL)
         with socket.socket(socket.AF_UNIX) as connection:
             until("qemu starts", lambda: connection.connect_ex(str(port)) == 0)
-            connection.settimeout(900)
+            connection.settimeout(1800)
             self.agent = connection.makefile("rwb")
         if not self.agent.readline():
             raise Failure(f"{self.name} does not boot: see {self.name}.log")
