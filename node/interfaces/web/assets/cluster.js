@@ -270,6 +270,8 @@ export function restart() {
   state.loginProblem = null;
   state.problem = null;
   failures.clear();
+  // A watch sends only what its key may see, so another key must start from the beginning.
+  seen.services = seen.tasks = 0;
   start();
   changed();
 }
