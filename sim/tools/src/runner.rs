@@ -32,6 +32,8 @@ const CPU_TIMEOUT: Duration = Duration::from_secs(120);
 /// A long run gets one more second for this many virtual seconds: a tenth of a busy machine's
 /// speed.
 const VIRTUAL_PER_S: f64 = 100.0;
+/// The same with Kafka clients, which are never idle.
+const VIRTUAL_PER_S_WITH_STREAMS: f64 = 3.0;
 /// The limit in real time, as a multiple of the limit of CPU time. It ends runs that wait
 /// forever, which need no CPU time.
 const REAL_PER_CPU: u32 = 5;
@@ -75,7 +77,12 @@ impl Job {
 
     /// Limit of CPU time.
     fn cpu_limit(&self) -> Duration {
-        CPU_TIMEOUT + Duration::from_secs_f64(self.scenario.cluster.duration_s.high / VIRTUAL_PER_S)
+        let speed = if self.scenario.workload.streams {
+            VIRTUAL_PER_S_WITH_STREAMS
+        } else {
+            VIRTUAL_PER_S
+        };
+        CPU_TIMEOUT + Duration::from_secs_f64(self.scenario.cluster.duration_s.high / speed)
     }
 
     /// Limit in real time.
