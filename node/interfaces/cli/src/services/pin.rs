@@ -180,7 +180,7 @@ pub(crate) fn short(image: &str) -> String {
 }
 
 /// `image` without tag and digest.
-fn repository(image: &str) -> &str {
+pub(crate) fn repository(image: &str) -> &str {
     let name = image.split('@').next().unwrap_or(image);
     let tagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
     tagged.map_or(name, |(repository, _)| repository)

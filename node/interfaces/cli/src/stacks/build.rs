@@ -135,7 +135,7 @@ impl StackImages<'_> {
         if old.and_then(uploaded::stack_of).is_some() {
             return Ok(false);
         }
-        if old.map(repository) == Some(repository(image))
+        if old.map(pin::repository) == Some(pin::repository(image))
             || self.options.pin.resolve_image == Resolve::Never
             || spec.container.registry_secret.is_some()
         {
@@ -223,13 +223,6 @@ fn choose_update_order(spec: &mut Spec, image_has_check: bool) {
         spec.update.order = Order::StartFirst;
         spec.update.surge_max = std::mem::take(&mut spec.update.unavailable_max);
     }
-}
-
-/// `image` without its tag and digest.
-fn repository(image: &str) -> &str {
-    let image = uploaded::repository(image);
-    let split = image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
-    split.map_or(image, |(name, _)| name)
 }
 
 #[cfg(test)]
