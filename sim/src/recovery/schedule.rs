@@ -126,11 +126,15 @@ impl Schedule {
         eventually(async || {
             let backups = storage.backups();
             if backups.len() == keep && entries(&backups[0]).0 > applied {
-                return Ok(());
+                // The schedule leaves out topics that have not recovered yet.
+                let newest = operator.manifest(&backups[keep - 1]).await?;
+                if newest.topics.iter().all(|topics| topics.errors.is_empty()) {
+                    return Ok(());
+                }
             }
             Err(failure!(
                 ScheduledBackups,
-                "the schedule keeps {backups:?}, not {keep} backups after entry {applied}"
+                "the schedule keeps {backups:?}, not {keep} complete ones after entry {applied}"
             ))
         })
         .await?;
