@@ -2,7 +2,7 @@
 //! and uploaded. It all happens before `apply` changes a service, so a failed build changes none.
 
 use crate::context::LocalImage;
-use crate::services::pin::{self, Resolve, repository};
+use crate::services::pin::{self, Resolve};
 use crate::stacks::args::ApplyStack;
 use crate::workers::image::push_archive;
 use crate::{Context, Error};
