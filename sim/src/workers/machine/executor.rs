@@ -5,11 +5,12 @@ use crate::traffic::networks;
 use crate::workers::freeze::Freeze;
 use crate::workers::state_file;
 use base::error::Error;
+use base::sync::lock;
 use base::types::TaskId;
 use rt::net::BoxFuture;
 use rt::processes::{Freezing, Frozen};
 use rt::{Clock, Instant};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use worker::core::types::RunningAttempt;
 use worker::executor::Executor;
@@ -33,7 +34,7 @@ pub struct SimExecutor {
     /// The machine's clock as that process sees it.
     clock: Clock,
     networking: worker::network::Networking,
-    peers: Arc<OnceLock<ImagePeers>>,
+    peers: Arc<Mutex<Option<ImagePeers>>>,
 }
 
 impl SimExecutor {
@@ -55,7 +56,8 @@ impl SimExecutor {
 
     async fn get_image(&self, image: &str) -> Result<(), ExecutorError> {
         let (host, images) = (&self.machine.0.host, &self.machine.0.process_log.images);
-        images.pull(host, image, self.peers.get()).await
+        let peers = lock(&self.peers).clone();
+        images.pull(host, image, peers.as_ref()).await
     }
 
     /// The behaviour of a task; an error if it can never run here.
@@ -163,7 +165,7 @@ impl Executor for SimExecutor {
     }
 
     fn use_image_peers(&self, peers: ImagePeers) {
-        self.peers.get_or_init(|| peers);
+        *lock(&self.peers) = Some(peers);
     }
 
     fn read_blob(&self, request: BlobRequest) -> BoxFuture<'static, Result<BlobPart, Error>> {
