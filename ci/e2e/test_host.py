@@ -82,6 +82,10 @@ def test_published_ports_serve_both_families(single):
             client.settimeout(1)
             client.connect((address, 7007))
             until("an echo", lambda: client.send(b"ping") and client.recv(9) == b"ping", 30, ignore=[OSError])
+    for ports, has_ipv6 in ("'0.0.0.0:8080:80'", False), ("'0.0.0.0:8080:80', '[::]:8080:80'", True):
+        single.apply(STACK.replace("'8080:80'", ports))
+        ipv6 = f"{'' if has_ipv6 else '!'} curl -s -m 5 'http://[2001:db8::1]:8080'"
+        expect("hello", f"{ipv6} && curl -sS -m 5 {m1.address}:8080 && {ipv6}", 30)
 
 
 def test_published_ports_work_without_ipv6(single):

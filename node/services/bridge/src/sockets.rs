@@ -100,6 +100,12 @@ fn in_use<T>(
     })
 }
 
+pub(crate) fn is_ipv6(socket: &OwnedFd) -> bool {
+    SockRef::from(socket)
+        .local_addr()
+        .is_ok_and(|address| address.is_ipv6())
+}
+
 /// Binds `host:port`.
 pub(crate) async fn bind(role: Role, address: &str) -> io::Result<OwnedFd> {
     if matches!(role, Role::HostUdp | Role::PortUdp) {

@@ -63,6 +63,8 @@ struct Shared {
 }
 
 struct State {
+    /// Names of the sockets that were last bound for a port that must not serve IPv6.
+    ipv4_sockets: BTreeSet<String>,
     /// Taken by the loop.
     asks: Option<mpsc::Receiver<Ask>>,
     tables: watch::Receiver<Arc<Table>>,
@@ -120,6 +122,7 @@ impl Supervisor {
                 tables: watch::Sender::default().subscribe(),
                 setup: Setup::default(),
                 tunnel_ports: Vec::new(),
+                ipv4_sockets: BTreeSet::new(),
                 sockets: Sockets::new(),
                 unbound: BTreeMap::new(),
                 failure: None,
@@ -175,7 +178,7 @@ impl Supervisor {
             let known = lock(&self.0.state).sockets.get(&name).cloned();
             let socket = match known {
                 Some(socket) => socket,
-                None => Arc::new(self.0.bind_for_service(role, &address).await?),
+                None => Arc::new(self.0.bind_for_service(role, &address, false).await?),
             };
             both.insert(name, socket);
         }
@@ -274,13 +277,19 @@ impl ProxyHandle for Supervisor {
 impl Shared {
     /// Refuses the worker's own port. It is free while the worker starts and stops, and the proxy
     /// would keep it from the next worker.
-    async fn bind_for_service(&self, role: Role, address: &str) -> io::Result<OwnedFd> {
+    async fn bind_for_service(
+        &self,
+        role: Role,
+        address: &str,
+        is_ipv4: bool,
+    ) -> io::Result<OwnedFd> {
         let port = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
         if port(address) == port(&self.listen) {
             return Err(io::Error::other("this worker uses that port"));
         }
         // A machine without IPv6 falls back to IPv4. If the port is in use, that fails, too.
         if self.is_dual_stack
+            && !is_ipv4
             && matches!(role, Role::Port | Role::PortUdp | Role::HostTcp)
             && address.starts_with("0.0.0.0:")
             && let Some(port) = port(address)
@@ -393,15 +402,32 @@ impl Loop {
     async fn bind(&self, table: &Table) -> (Setup, Sockets) {
         let (mut ports, mut udp_ports) = (BTreeSet::new(), BTreeMap::new());
         let (host, mut unbound) = (&self.shared.options.publish_host, BTreeMap::new());
+        let mut ipv4 = BTreeSet::new();
+        for service in table.services.values() {
+            for (port, _) in &service.ports {
+                if service.ipv4_ports.contains(port) {
+                    ipv4.insert(format!("0.0.0.0:{port}"));
+                }
+            }
+        }
         for address in table.addresses(host) {
-            if self.bind_port(Role::Port, &address, &mut unbound).await {
+            let is_ipv4 = ipv4.contains(&address);
+            if self
+                .bind_port(Role::Port, &address, is_ipv4, &mut unbound)
+                .await
+            {
                 ports.insert(address);
             }
         }
         for (port, to) in relay::published(table) {
-            let host = table.services[&to.service].publish_host(port, host);
+            let service = &table.services[&to.service];
+            let host = service.publish_host(port, host);
+            let is_ipv4 = host == "0.0.0.0" && service.ipv4_ports.contains(&port);
             let address = format!("{host}:{port}");
-            if self.bind_port(Role::PortUdp, &address, &mut unbound).await {
+            if self
+                .bind_port(Role::PortUdp, &address, is_ipv4, &mut unbound)
+                .await
+            {
                 udp_ports.insert(address, to);
             }
         }
@@ -426,7 +452,7 @@ impl Loop {
         let mut bound = BTreeSet::new();
         for port in ports {
             let address = format!("{host}:{port}");
-            if self.bind_port(Role::Tunnel, &address, unbound).await {
+            if self.bind_port(Role::Tunnel, &address, false, unbound).await {
                 bound.insert(address);
             }
         }
@@ -438,15 +464,37 @@ impl Loop {
         &self,
         role: Role,
         address: &str,
+        is_ipv4: bool,
         unbound: &mut BTreeMap<String, UnboundPort>,
     ) -> bool {
         let name = role.name(address);
-        if lock(&self.shared.state).sockets.contains_key(&name) {
-            return true;
-        }
-        match self.shared.bind_for_service(role, address).await {
+        let (known, was_ipv4) = {
+            let state = lock(&self.shared.state);
+            (
+                state.sockets.get(&name).cloned(),
+                state.ipv4_sockets.contains(&name),
+            )
+        };
+        let bound = match known {
+            Some(socket) if is_ipv4 && !sockets::is_ipv6(&socket) => Ok(socket),
+            Some(_) if !is_ipv4 && !was_ipv4 => return true,
+            // Leaving it out closes it, and the next attempt binds it again.
+            Some(_) => Err(io::Error::other("its address family is changing")),
+            None => self
+                .shared
+                .bind_for_service(role, address, is_ipv4)
+                .await
+                .map(Arc::new),
+        };
+        match bound {
             Ok(socket) => {
-                lock(&self.shared.state).sockets.insert(name, socket.into());
+                let mut state = lock(&self.shared.state);
+                if is_ipv4 {
+                    state.ipv4_sockets.insert(name.clone());
+                } else {
+                    state.ipv4_sockets.remove(&name);
+                }
+                state.sockets.insert(name, socket);
                 true
             }
             Err(error) => {

@@ -89,7 +89,7 @@ pub struct Stack {
     pub external_volumes: Vec<String>,
     /// By the name of the service. Its image is provisional until it is built.
     pub builds: BTreeMap<String, Build>,
-    /// The services with `build` whose file leaves the order of updates to `apply`.
+    /// The services whose file leaves the order of updates to `apply`.
     pub without_update_order: Vec<String>,
 }
 

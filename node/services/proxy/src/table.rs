@@ -93,6 +93,9 @@ pub struct Service {
     pub udp_ports: Vec<(u16, u16)>,
     /// The published ports that answer only on the loopback address.
     pub loopback_ports: BTreeSet<u16>,
+    /// The published ports that do not serve IPv6.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub ipv4_ports: BTreeSet<u16>,
     /// Containers in these networks may call it.
     pub networks: Networks,
     pub routes: Vec<Route>,

@@ -193,7 +193,14 @@ fn a_failover_and_a_rollback_use_standby_images() {
 
 #[test]
 fn a_shutdown_starts_the_replacement_first() {
-    let mut world = running(2, web(Order::StartFirst));
+    shut_down_without_a_gap(web(Order::StartFirst));
+    let mut compose = web(Order::StopFirst);
+    compose.update.start_first_on_shutdown = true;
+    shut_down_without_a_gap(compose);
+}
+
+fn shut_down_without_a_gap(spec: Spec) {
+    let mut world = running(2, spec);
     let leaving = serving(&world).worker.unwrap();
     world.worker(leaving).shutdown_ms = Some(world.now_ms);
     assert_eq!(tasks_left(&world.view, leaving), 1);

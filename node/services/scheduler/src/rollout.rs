@@ -9,6 +9,7 @@ use super::model::{Rollout, Service, Task};
 use super::place::best_move;
 use super::prepare::Replacement;
 use super::reconcile::{Budget, Round, backoff, version_after_stop};
+use super::shutdown::starts_first;
 use super::slots::{ReplacementPolicy, Slot, has_placed_volume, is_drained, preferred_task};
 use super::usage::ClusterUsage;
 use base::types::WorkerId;
@@ -260,6 +261,7 @@ impl<'a> Round<'a> {
             }
         }
         stops.clear();
+        let mut overlaps = Vec::new();
         for slot in wanted {
             let mut live = slot.live();
             let (Some(task), None) = (live.next(), live.next()) else {
@@ -269,12 +271,20 @@ impl<'a> Round<'a> {
             if !chosen && (is_drained(self.view, task) || self.is_handed_over(service, task)) {
                 let kept = service.spec_of(task.version).is_some();
                 let version = if kept { task.version } else { current };
-                stops.extend(self.replace(service, slot, version, &policy, &mut budget));
+                if policy.start_first || !starts_first(self.view, service, task) {
+                    stops.extend(self.replace(service, slot, version, &policy, &mut budget));
+                } else if slot.count_occupying() == 1 {
+                    overlaps.push((slot, version));
+                }
             }
         }
         self.stop_prepared(service, &stops);
         if cfg!(debug_assertions) && self.changes.len() > first {
             self.check_budget(service, wanted, &self.changes[first..]);
+        }
+        // Stop-first has no surge budget. These are bounded by the tasks of the leaving machines.
+        for (slot, version) in overlaps {
+            self.create_task(service, slot, version);
         }
     }
 

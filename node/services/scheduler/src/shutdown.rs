@@ -6,9 +6,9 @@
 use super::filter::{Explainer, Requirements};
 use super::model::{ClusterView, LeaderContext, Service, Task};
 use super::reconcile::Round;
-use super::slots::has_placed_volume;
+use super::slots::{has_placed_volume, is_drained};
 use base::types::WorkerId;
-use service::spec::Mode;
+use service::spec::{Mode, Spec};
 use service::status::HANDOVER_MS_MAX;
 
 /// The number of tasks for which `worker` should still delay its shutdown.
@@ -48,6 +48,16 @@ impl Round<'_> {
         is_movable(self.view, service, task)
             && !self.is_due(since_ms.saturating_add(HANDOVER_MS_MAX))
     }
+}
+
+/// Whether a task that is handed over stays until its replacement runs, despite stop-first updates.
+pub(super) fn starts_first(view: &ClusterView, service: &Service, task: &Task) -> bool {
+    let current = &service.current.spec;
+    current.update.start_first_on_shutdown
+        && current.may_overlap()
+        && service.spec_of(task.version).is_some_and(Spec::may_overlap)
+        && task.is_available()
+        && !is_drained(view, task)
 }
 
 pub(super) fn shutdown_ms(view: &ClusterView, task: &Task) -> Option<u64> {

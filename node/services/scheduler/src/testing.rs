@@ -525,7 +525,11 @@ impl SimulatedCluster {
             let has_ramp = |version: &ServiceVersion| version.spec.update.ramp.is_some();
             let has_ramp = has_ramp(&service.current) || service.previous.iter().any(has_ramp);
             let most = wanted + policy.surge as usize + if has_ramp { wanted } else { 0 };
-            let count = counted.count();
+            let hands_over = service.current.spec.update.start_first_on_shutdown;
+            let is_leaving = |task: &Task| crate::shutdown::shutdown_ms(&self.view, task).is_some();
+            let count = counted
+                .filter(|task| !(hands_over && is_leaving(task)))
+                .count();
             assert!(
                 count <= most,
                 "{}: {count} of {most}",

@@ -46,6 +46,8 @@ impl Spec {
     /// The lowest feature level that has all fields in use.
     pub fn feature_level(&self) -> u32 {
         if self.builtin.is_none()
+            && !self.update.start_first_on_shutdown
+            && self.ipv4_ports().is_empty()
             && self.container.alias_checks.is_empty()
             && self.container.dns == Dns::default()
         {

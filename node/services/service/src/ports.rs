@@ -67,6 +67,8 @@ pub enum PortMode {
     Ingress,
     /// As `ingress`, but only on 127.0.0.1: for programs on the machines of the workers.
     Loopback,
+    /// As `ingress`, but not over IPv6.
+    Ipv4,
     /// Only the workers of the tasks. Each task listens on this port number, and no other task of
     /// its worker can use it.
     Host,
@@ -117,6 +119,12 @@ impl Spec {
             .ports
             .iter()
             .filter(|port| port.mode == PortMode::Loopback);
+        ports.map(|port| port.host).collect()
+    }
+
+    /// The published ports that do not serve IPv6.
+    pub fn ipv4_ports(&self) -> BTreeSet<u16> {
+        let ports = self.ports.iter().filter(|port| port.mode == PortMode::Ipv4);
         ports.map(|port| port.host).collect()
     }
 

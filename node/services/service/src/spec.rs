@@ -266,6 +266,9 @@ pub struct Update {
     /// Whether the new or the old task goes first. Always stop-first for services with a
     /// single-writer volume or a lease.
     pub order: Order,
+    /// When a machine shuts down, tasks without data move start-first, whatever `order` is.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub start_first_on_shutdown: bool,
     /// Maximum number of tasks above the wanted number, for start-first.
     pub surge_max: u32,
     /// Maximum number of tasks below the wanted number. This or `surge_max` must be above zero.
@@ -550,6 +553,14 @@ impl Spec {
         self.lease || self.is_single_writer() || needs_one_port || self.container.host_network
     }
 
+    /// Whether two tasks of one slot can run at once, and have no files that both would write.
+    pub fn may_overlap(&self) -> bool {
+        !self.is_always_stop_first()
+            && self.volumes.is_empty()
+            && self.container.devices.is_empty()
+            && self.container.binds.iter().all(|bind| bind.read_only)
+    }
+
     /// Whether a change from `self` to `other` needs new tasks: more than labels, number of tasks
     /// and policies changed.
     pub fn needs_rollout(&self, other: &Spec) -> bool {
@@ -606,6 +617,7 @@ impl Default for Update {
     fn default() -> Self {
         Update {
             order: Order::default(),
+            start_first_on_shutdown: false,
             surge_max: 1,
             unavailable_max: 0,
             delay_ms: 0,

@@ -254,6 +254,9 @@ pub struct ServiceEndpoints {
     /// The published ports that answer only on the loopback address.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub loopback_ports: BTreeSet<u16>,
+    /// The published ports that do not serve IPv6.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub ipv4_ports: BTreeSet<u16>,
     /// Containers in these networks may call it.
     #[serde(default)]
     pub networks: BTreeSet<String>,

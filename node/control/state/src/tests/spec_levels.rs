@@ -13,6 +13,7 @@ use base::records::JsonCommand;
 use serde_json::Value;
 use service::Spec;
 use service::builtin::Builtin;
+use service::spec::{Port, PortMode};
 use std::collections::BTreeSet;
 
 /// A field or value as the test names it, and a change of a specification that uses it.
@@ -26,6 +27,15 @@ const LATER: &[Later] = &[
     }),
     ("Builtin = \"etcd\"", |spec| {
         spec.builtin = Some(Builtin::Etcd)
+    }),
+    ("Update.start_first_on_shutdown", |spec| {
+        spec.update.start_first_on_shutdown = true
+    }),
+    ("PortMode = \"ipv4\"", |spec| {
+        spec.ports.push(Port {
+            mode: PortMode::Ipv4,
+            ..Port::default()
+        })
     }),
     ("Container.alias_checks", with_alias_check),
     ("RoutingCheck.port", with_alias_check),

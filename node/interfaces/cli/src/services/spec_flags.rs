@@ -318,6 +318,7 @@ fn apply_restart_and_stop(flags: &SpecFlags, spec: &mut Spec) {
 fn apply_rollout(flags: &SpecFlags, spec: &mut Spec) {
     let update = &mut spec.update;
     set(&mut update.order, flags.update_order);
+    update.start_first_on_shutdown &= flags.update_order.is_none();
     set(&mut update.on_failure, flags.update_on_failure);
     set(&mut update.surge_max, flags.update_surge);
     set(&mut update.unavailable_max, flags.update_unavailable);

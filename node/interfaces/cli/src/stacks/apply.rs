@@ -16,9 +16,10 @@ use crate::{Context, Error, Exit, Output};
 use api_types::Call;
 use api_types::changes::{Change, ChangesRequest};
 use api_types::operations::{
-    CheckChanges, CreateSecret, CreateService, PutService, RestartService, ShowSecret, ShowVolume,
+    CheckChanges, CreateSecret, CreateService, PutService, RestartService, ShowCluster, ShowSecret,
+    ShowVolume,
 };
-use api_types::params::{IF_MATCH, SECRET, VOLUME};
+use api_types::params::{IF_MATCH, LINEARIZABLE, SECRET, VOLUME};
 use api_types::secrets::SecretRequest;
 use api_types::services::ServiceInfo;
 use api_types::volumes::VolumeInfo;
@@ -31,6 +32,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use rt::Instant;
 use serde_json::{Value, json};
 use service::Spec;
+use service::spec::PortMode;
 use service::status::Phase;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -173,6 +175,7 @@ impl Run<'_> {
     async fn apply(&mut self, specs: &mut [Spec]) -> Result<(), Error> {
         self.load(specs).await?;
         self.check_origin()?;
+        self.follow_feature_level(specs).await?;
         self.check_volumes(specs).await?;
         self.check_external(specs).await?;
         let images = StackImages {
@@ -207,6 +210,29 @@ impl Run<'_> {
         if !self.options.dry_run && !self.stack.name.is_empty() {
             for name in stack_secrets::remove_unused(&self.stack.name, self.remote).await? {
                 self.report("secret", &name, "removed", "");
+            }
+        }
+        Ok(())
+    }
+
+    /// Until a cluster of version 0.1 is upgraded, a Compose file means what it meant there.
+    async fn follow_feature_level(&self, specs: &mut [Spec]) -> Result<(), Error> {
+        if self.stack.name.is_empty() {
+            return Ok(());
+        }
+        let call = Call::<ShowCluster>::new().with(&LINEARIZABLE, true);
+        let is_upgraded = match self.remote.call(call).await {
+            // A key for one stack may not read the cluster.
+            Err(Error::Remote(error)) if error.code == Code::Forbidden => true,
+            result => result?.0.feature_level >= base::feature_level::V0_2,
+        };
+        for spec in specs {
+            spec.update.start_first_on_shutdown =
+                is_upgraded && self.stack.without_update_order.contains(&spec.name);
+            for port in &mut spec.ports {
+                if port.mode == PortMode::Ipv4 && !is_upgraded {
+                    port.mode = PortMode::Ingress;
+                }
             }
         }
         Ok(())

@@ -216,10 +216,7 @@ impl StackImages<'_> {
 fn choose_update_order(spec: &mut Spec, image_has_check: bool) {
     let container = &spec.container;
     let has_check = spec.health.is_some() || (image_has_check && !container.image_health.disable);
-    let is_stateless = spec.volumes.is_empty()
-        && container.devices.is_empty()
-        && container.binds.iter().all(|bind| bind.read_only);
-    if has_check && is_stateless && !spec.is_always_stop_first() {
+    if has_check && spec.may_overlap() {
         spec.update.order = Order::StartFirst;
         spec.update.surge_max = std::mem::take(&mut spec.update.unavailable_max);
     }

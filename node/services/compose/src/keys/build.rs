@@ -63,10 +63,6 @@ pub(super) fn read(
     spec.image.get_or_insert_with(|| spec.name.clone());
     if let Some(stack) = &mut report.stack {
         stack.builds.insert(spec.name.clone(), build);
-        let update = field(service, "deploy").and_then(|node| field(node, "update_config"));
-        if update.and_then(|node| field(node, "order")).is_none() {
-            stack.without_update_order.push(spec.name.clone());
-        }
     }
 }
 

@@ -1,12 +1,43 @@
 //! The ports of a service.
 
-use super::Report;
+use super::{Report, field};
 use crate::yaml::{Node, Value};
 use service::check::LIST_LEN_MAX;
 use service::spec::{Port, PortMode, Protocol};
 use std::ops::RangeInclusive;
 
 const PROTOCOLS: &str = "only TCP and UDP ports are supported";
+
+/// Parses `ports`. An entry for `[::]` adds IPv6 to the same entry for `0.0.0.0`.
+pub(super) fn all_ports(path: &str, node: &Node, report: &mut Report) -> Vec<Port> {
+    let (mut all, mut ipv6) = (Vec::new(), Vec::new());
+    for item in report.list(path, node) {
+        let address = field(item, "host_ip").unwrap_or(item).text();
+        for port in ports(path, item, report) {
+            if address.is_some_and(|text| text.contains("::")) {
+                ipv6.push((item.line, port));
+            } else {
+                all.push(port);
+            }
+        }
+    }
+    for (line, port) in ipv6 {
+        let ipv4 = Port {
+            mode: PortMode::Ipv4,
+            ..port
+        };
+        if let Some(known) = all
+            .iter_mut()
+            .find(|known| **known == port || **known == ipv4)
+        {
+            *known = port;
+        } else {
+            let why = "a port cannot serve only IPv6: remove the address to serve IPv4, too";
+            report.unsupported(line, path, why);
+        }
+    }
+    all
+}
 
 /// Parses one entry of `ports`.
 pub(super) fn ports(path: &str, node: &Node, report: &mut Report) -> Vec<Port> {
@@ -55,7 +86,8 @@ fn mode_of_address(
     report: &mut Report,
 ) -> Option<PortMode> {
     match address {
-        "" | "0.0.0.0" | "::" | "[::]" => Some(PortMode::Ingress),
+        "" | "::" | "[::]" => Some(PortMode::Ingress),
+        "0.0.0.0" => Some(PortMode::Ipv4),
         "127.0.0.1" => Some(PortMode::Loopback),
         _ => {
             let why = format!(
@@ -126,8 +158,9 @@ fn long_port(path: &str, node: &Node, report: &mut Report) -> Option<Port> {
         report.error(node.line, path, "`published` and `target` are required");
     }
     let port = published(host?, target?, protocol);
-    if of_address? == PortMode::Loopback {
-        mode = PortMode::Loopback;
+    let of_address = of_address?;
+    if of_address == PortMode::Loopback || mode == PortMode::Ingress {
+        mode = of_address;
     }
     if mode == PortMode::Host && port.target != 0 {
         let why = "mode host forwards nothing: use the same port twice, or mode ingress";

@@ -116,6 +116,12 @@ pub(super) fn read(
         let path = format!("{}.deploy", reading.path);
         deploy::read(&path, node, &mut reading.spec, reading.report);
     }
+    let update = deploy.and_then(|node| field(node, "update_config"));
+    if update.and_then(|node| field(node, "order")).is_none()
+        && let Some(stack) = &mut reading.report.stack
+    {
+        stack.without_update_order.push(reading.spec.name.clone());
+    }
     volumes::inherit(
         &reading.path,
         node,
@@ -208,14 +214,7 @@ impl ServiceReader<'_, '_> {
             "x-schedule" => spec.schedule = Some(report.text(&path, node)),
             "labels" => spec.labels.extend(value::pairs(&path, node, report)),
             "working_dir" => spec.working_dir = Some(report.text(&path, node)),
-            "ports" => {
-                for item in report.list(&path, node) {
-                    // Files list a port once for IPv4 and once for IPv6.
-                    let mut ports = mounts::ports(&path, item, report);
-                    ports.retain(|port| !spec.ports.contains(port));
-                    spec.ports.extend(ports);
-                }
-            }
+            "ports" => spec.ports.extend(mounts::all_ports(&path, node, report)),
             "volumes" => {
                 for item in report.list(&path, node) {
                     volumes::mount(&path, item, &self.defined.volumes, spec, report);

@@ -217,7 +217,9 @@ fn a_port_is_never_published_more_widely_than_its_address_says() {
     assert!(spec.published_ports().eq([(1, 5), (2, 6), (3, 7), (4, 8)]));
     assert_eq!(spec.loopback_ports(), [1, 2, 4].into());
     let both = read("'0.0.0.0:3:7', '[::]:3:7'").unwrap().specs.remove(0);
-    assert!(both.published_ports().eq([(3, 7)]));
+    assert!(both.published_ports().eq([(3, 7)]) && both.ipv4_ports().is_empty());
+    assert_eq!(spec.ipv4_ports(), [3].into());
+    assert!(read("'[::]:3:7'").is_err());
     for wrong in ["'10.0.0.1:1:1'", "'[::1]:1:1'", "'1-2:1'", "'2-1:2-1'"] {
         assert!(read(wrong).is_err(), "{wrong}");
     }

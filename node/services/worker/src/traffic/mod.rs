@@ -221,6 +221,7 @@ impl Catalog {
                 replicas: known.replicas,
                 managers: known.managers.clone(),
                 loopback_ports: known.loopback_ports.clone(),
+                ipv4_ports: known.ipv4_ports.clone(),
                 networks: known.networks.clone(),
                 tasks: backends(&known.tasks, &local.serving),
                 starting: backends(&known.starting, &local.starting),
