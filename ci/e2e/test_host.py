@@ -104,3 +104,13 @@ def test_a_task_waits_for_the_disk_of_its_path(single, workdir):
     m1.cli("service ps s-app --output json", f"is not mounted at {workdir}/srv", 60)
     m1.inside(mount)
     expect("1000 orders", f"curl -sS -m 5 {m1.address}:8080/rows", 90)
+
+
+def test_a_shutdown_starts_the_replacement_of_a_compose_service_first(cluster):
+    registry.push("library/site:latest", registry.Layer(), Cmd=["sleep", "9999"], StopSignal="SIGKILL")
+    cluster.apply("name: s\nservices: {app: {image: site}}")
+    leaving = cluster[cluster.json("service ps s-app")["tasks"][0]["node"]]
+    leaving.quit()
+    until("the machine stops", lambda: not leaving.is_running(), 90)
+    events = cluster.cli("events", "task.stop_requested", 30).split("node.shutdown")[1]
+    assert events.index("task.running") < events.index("task.stop_requested"), events

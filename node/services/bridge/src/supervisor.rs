@@ -372,6 +372,43 @@ impl Loop {
     /// Makes the proxy match the table and the setup.
     async fn reconcile(&mut self) -> io::Result<()> {
         let table = Arc::clone(&self.tables.borrow_and_update());
+        // The proxy keeps a listener for as long as its table has the port.
+        if let Some(without) = self.without_changing_ports(&table) {
+            self.apply(Arc::new(without)).await?;
+        }
+        self.apply(table).await
+    }
+
+    /// The table without the ports that need a socket of another address family, if there are any.
+    fn without_changing_ports(&self, table: &Table) -> Option<Table> {
+        let state = lock(&self.shared.state);
+        let mut without: Option<Table> = None;
+        for (id, service) in &table.services {
+            let stays = |role: Role, port: u16| {
+                let name = role.name(format!("0.0.0.0:{port}"));
+                match state.sockets.get(&name) {
+                    Some(socket) if service.ipv4_ports.contains(&port) => !sockets::is_ipv6(socket),
+                    Some(_) => !state.ipv4_sockets.contains(&name),
+                    None => true,
+                }
+            };
+            let tcp_stays = |&(port, _): &(u16, u16)| stays(Role::Port, port);
+            let udp_stays = |&(port, _): &(u16, u16)| stays(Role::PortUdp, port);
+            if service.ports.iter().all(tcp_stays) && service.udp_ports.iter().all(udp_stays) {
+                continue;
+            }
+            let mut rest = service.clone();
+            rest.ports.retain(tcp_stays);
+            rest.udp_ports.retain(udp_stays);
+            without
+                .get_or_insert_with(|| table.clone())
+                .services
+                .insert(*id, rest);
+        }
+        without
+    }
+
+    async fn apply(&mut self, table: Arc<Table>) -> io::Result<()> {
         let published = match table.worker {
             // A proxy from an earlier run knows more than this table.
             WorkerState::Starting => return Ok(()),
@@ -468,18 +505,9 @@ impl Loop {
         unbound: &mut BTreeMap<String, UnboundPort>,
     ) -> bool {
         let name = role.name(address);
-        let (known, was_ipv4) = {
-            let state = lock(&self.shared.state);
-            (
-                state.sockets.get(&name).cloned(),
-                state.ipv4_sockets.contains(&name),
-            )
-        };
+        let known = lock(&self.shared.state).sockets.get(&name).cloned();
         let bound = match known {
-            Some(socket) if is_ipv4 && !sockets::is_ipv6(&socket) => Ok(socket),
-            Some(_) if !is_ipv4 && !was_ipv4 => return true,
-            // Leaving it out closes it, and the next attempt binds it again.
-            Some(_) => Err(io::Error::other("its address family is changing")),
+            Some(socket) => Ok(socket),
             None => self
                 .shared
                 .bind_for_service(role, address, is_ipv4)
