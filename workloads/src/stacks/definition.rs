@@ -269,6 +269,13 @@ impl Definition {
                 "max_failure_ratio": one_of(&[0.0, 0.5], rng),
             },
         });
+        // Without an order, updates are stop-first too, but a shutdown starts replacements first.
+        if let Some(update) = self.options["deploy"]["update_config"].as_object_mut()
+            && update["order"] == "stop-first"
+            && rng.random_bool(0.7)
+        {
+            update.remove("order");
+        }
         if self.has_health {
             let has_hiccups = self.command.iter().any(|word| word == "hiccups");
             self.options["healthcheck"] = json!({
