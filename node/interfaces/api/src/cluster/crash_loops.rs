@@ -53,8 +53,17 @@ pub(crate) fn of_services(cluster: &ClusterState, now_ms: u64) -> Vec<HealthCond
     // A task that runs out of attempts is replaced, so crashes count by slot. A new version starts
     // with a clean record.
     let mut crashes = BTreeMap::<_, BTreeMap<_, Vec<u64>>>::new();
-    for event in recent(cluster, &["task.restarted", "task.failed"], now_ms) {
-        if let Some(task) = event.task.and_then(|id| tasks.get(&id)) {
+    // Their machine has shut down, so their next restart is no crash.
+    let mut stopped = BTreeSet::<TaskId>::new();
+    let kinds = ["task.restarted", "task.failed", "node.shutdown"];
+    for event in recent(cluster, &kinds, now_ms) {
+        if let Some(worker) = event.worker.filter(|_| event.kind == "node.shutdown") {
+            let own = tasks.of_worker(worker);
+            let earlier = own.filter(|task| task.created_ms <= event.time_ms);
+            stopped.extend(earlier.map(|task| task.id));
+        } else if let Some(task) = event.task.and_then(|id| tasks.get(&id))
+            && !stopped.remove(&task.id)
+        {
             let slots = crashes.entry(task.service).or_default();
             slots
                 .entry((task.slot, task.version))
