@@ -187,8 +187,8 @@ def test_the_last_copy_of_an_upload_is_reported_and_kept(new_cluster):
     first, second = cluster = new_cluster(size=2, disk_bytes=600 * MIB)
     save(data("lib", 5))
     image = json.loads(cluster.cli("image push app.tar t/app --output json 2>/dev/null"))["image"]
-    first.inside(f"fallocate -l {free_bytes(first) - 360 * MIB} {first.data}/ballast")
-    first.inside(f"rm -r {first.data}/worker/images/*/*")
+    first.inside(f"rm -r {first.data}/worker/images/*/*; sync -f {first.data}")
+    first.inside(f"fallocate -l {free_bytes(first) - 315 * MIB} {first.data}/ballast")
     cluster.cli(f"service create t-app --image {image} --replicas 0")
     until("health warns", lambda: "1 of 2 copies" in first.try_cli("cluster health")[1])
     second.power_off()
