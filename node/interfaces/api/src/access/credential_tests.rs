@@ -202,12 +202,9 @@ async fn tokens_and_certificates_end_with_the_secret_that_asked_for_them() {
 
 #[tokio::test]
 async fn streams_end_when_their_token_or_certificate_expires() {
-    // Creating a key blocks the only thread, so both exist before a credential begins to age.
-    let (first, second) = (
-        cluster(AuthMode::Required).await,
-        cluster(AuthMode::Required).await,
-    );
-    let watch = async |(mut world, key): (TestServer, String), proof| {
+    // One after the other: creating a key blocks the only thread, while a credential would age.
+    for proof in [Proof::Token, Proof::Certificate] {
+        let (mut world, key) = cluster(AuthMode::Required).await;
         let header = present(&mut world, &key, proof, 6_000).await;
         let request =
             format!("GET /v1/watch HTTP/1.1\r\nhost: a\r\nconnection: close\r\n{header}\r\n");
@@ -230,11 +227,7 @@ async fn streams_end_when_their_token_or_certificate_expires() {
             "{seen}"
         );
         world.stop().await;
-    };
-    tokio::join!(
-        watch(first, Proof::Token),
-        watch(second, Proof::Certificate)
-    );
+    }
 }
 
 /// Otherwise anybody could keep access after the mode has become `required`.

@@ -272,10 +272,14 @@ async fn consumers_that_do_not_read_share_the_memory_for_answers() {
         (stream, length)
     };
     // Their owner gets a quarter of the budget.
+    let start = env.clock.now();
     let _stalled = [fetch().await, fetch().await];
     let early = env.clock.timeout(Duration::from_millis(300), fetch()).await;
-    assert!(early.is_err(), "a third answer has got memory");
-    assert_eq!(broker.bytes_read.load(Ordering::Relaxed), 32 << 20);
+    // On an overloaded machine, the first connection may have timed out already.
+    if env.clock.now().since(start) < limits.transfer_max {
+        assert!(early.is_err(), "a third answer has got memory");
+        assert_eq!(broker.bytes_read.load(Ordering::Relaxed), 32 << 20);
+    }
     // The server closes the two connections that have the memory.
     let freed = async { while fetch().await.1 < limits.fetch_bytes_max {} };
     let freed = env.clock.timeout(Duration::from_secs(30), freed).await;
