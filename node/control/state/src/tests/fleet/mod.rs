@@ -11,6 +11,7 @@ mod reconnect;
 mod secrets;
 mod services;
 mod stacks;
+mod tokens;
 mod traffic;
 mod transfers;
 mod workers;
