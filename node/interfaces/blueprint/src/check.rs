@@ -16,6 +16,18 @@ impl Blueprint {
             self.settings.zone_round_trip_ms,
             0..=1_000,
         )?;
+        within(
+            "`load_balancer`",
+            self.settings.load_balancer_ms,
+            0..=600_000,
+        )?;
+        if let Some(holder) = &self.settings.floating_ip
+            && !self.has(holder, Machine::is_worker)
+        {
+            return Err(format!(
+                "`floating_ip` is {holder}, which is no worker: name the machine that holds the address"
+            ));
+        }
         if !self.machines.iter().any(Machine::is_manager) {
             return Err("there is no manager: add a [[machine]] with role = \"both\"".to_owned());
         }

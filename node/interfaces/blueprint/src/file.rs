@@ -47,6 +47,8 @@ struct SettingsTable {
     profile: Option<Profile>,
     down_after: Option<String>,
     zone_round_trip: Option<String>,
+    floating_ip: Option<String>,
+    load_balancer: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -134,6 +136,8 @@ impl Blueprint {
                 profile: file.settings.profile,
                 down_after_ms: time("down_after", file.settings.down_after)?,
                 zone_round_trip_ms: time("zone_round_trip", file.settings.zone_round_trip)?,
+                floating_ip: file.settings.floating_ip,
+                load_balancer_ms: time("load_balancer", file.settings.load_balancer)?,
             },
             machines,
             services: file
@@ -163,6 +167,8 @@ impl Blueprint {
             "profile": self.settings.profile,
             "down_after": self.settings.down_after_ms.map(time_text),
             "zone_round_trip": self.settings.zone_round_trip_ms.map(time_text),
+            "floating_ip": self.settings.floating_ip,
+            "load_balancer": self.settings.load_balancer_ms.map(time_text),
         });
         text += &table("[settings]", &settings);
         for machine in &self.machines {

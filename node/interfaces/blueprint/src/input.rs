@@ -31,6 +31,12 @@ pub struct Input {
     /// Memory of each machine [default: 16GiB]
     #[arg(long, value_name = "BYTES", value_parser = units::bytes)]
     pub memory: Option<u64>,
+    /// Clients enter through a floating IP [default: as in the export]
+    #[arg(long, conflicts_with = "load_balancer")]
+    pub floating_ip: bool,
+    /// Clients enter through a load balancer that detects a dead machine in this time
+    #[arg(long, value_name = "TIME", value_parser = units::time_ms)]
+    pub load_balancer: Option<u64>,
     /// How long a service takes to start, such as web=8s; without a name, all others
     /// [default: as measured in the export, or 2s]
     #[arg(long, value_name = "[SERVICE=]TIME", value_delimiter = ',', value_parser = start_time)]
@@ -97,6 +103,7 @@ impl Input {
             self.with_machines(parsed.map_err(|faults| faults.join("\n"))?, files)?
         };
         self.set_start_times(&mut blueprint)?;
+        self.set_entrance(&mut blueprint);
         blueprint.check()?;
         Ok(blueprint)
     }
@@ -186,6 +193,20 @@ impl Input {
             notes: vec![note],
             ..Blueprint::default()
         })
+    }
+
+    fn set_entrance(&self, blueprint: &mut Blueprint) {
+        let settings = &mut blueprint.settings;
+        settings.load_balancer_ms = self.load_balancer.or(settings.load_balancer_ms);
+        if self.floating_ip {
+            let first = blueprint
+                .active_workers()
+                .next()
+                .map(|worker| worker.name.clone());
+            let settings = &mut blueprint.settings;
+            settings.floating_ip = settings.floating_ip.take().or(first);
+            settings.load_balancer_ms = None;
+        }
     }
 
     fn set_start_times(&self, blueprint: &mut Blueprint) -> Result<(), String> {

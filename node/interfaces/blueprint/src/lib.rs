@@ -51,6 +51,10 @@ pub struct Settings {
     pub down_after_ms: Option<u64>,
     /// Round trip between machines of different zones. `None`: as within a zone.
     pub zone_round_trip_ms: Option<u64>,
+    /// The machine that holds the floating IP, if the cluster has one.
+    pub floating_ip: Option<String>,
+    /// If clients enter through a load balancer, the time in which it detects a dead machine.
+    pub load_balancer_ms: Option<u64>,
 }
 
 /// What fails as a whole. Its manager and its worker both have its name.
@@ -139,6 +143,13 @@ impl Blueprint {
                 ))
             }
         }
+    }
+
+    /// The machines that can get new tasks.
+    pub fn active_workers(&self) -> impl Iterator<Item = &Machine> {
+        let machines = self.machines.iter();
+        machines
+            .filter(|machine| machine.is_worker() && machine.availability == Availability::Active)
     }
 
     /// Adds the note `what: a, b`, unless there are no names.
