@@ -218,7 +218,12 @@ impl StagedService {
             entrance: open_entrance(&mut spec, free_port),
             spec,
             pinned,
-            needs: service.needs.clone(),
+            needs: service
+                .spec
+                .depends_on
+                .iter()
+                .map(|text| service::graph::split_port(text).0.to_owned())
+                .collect(),
             start: Duration::from_millis(start_ms),
         }
     }

@@ -86,10 +86,11 @@ impl Blueprint {
         }
         let all = self.services.iter().map(|other| &other.spec);
         let others = all.filter(|other| other.name != spec.name);
-        for name in &service.needs {
-            if others.clone().all(|other| other.name != *name) {
+        for text in &spec.depends_on {
+            let (name, _) = service::graph::split_port(text);
+            if others.clone().all(|other| other.name != name) {
                 return Err(format!(
-                    "`needs` has {name}: use the full name of another service"
+                    "`depends_on` has {name}: use the full name of another service"
                 ));
             }
         }

@@ -74,6 +74,7 @@ struct ServiceTable {
     start_time: Option<String>,
     #[serde(default)]
     tasks: Vec<String>,
+    /// The name of `depends_on` in version 0.1.
     #[serde(default)]
     needs: Vec<String>,
     #[serde(flatten)]
@@ -255,13 +256,13 @@ impl ServiceTable {
     fn read(mut self) -> Result<Service, String> {
         self.spec.insert("name".to_owned(), self.name.into());
         let text = Value::Object(self.spec).to_string();
-        let spec = Spec::from_json(text.as_bytes(), UnknownFields::Deny)
+        let mut spec = Spec::from_json(text.as_bytes(), UnknownFields::Deny)
             .map_err(|error| without_position(&error))?;
+        spec.depends_on.extend(self.needs);
         self.tasks.truncate(spec.replicas as usize);
         Ok(Service {
             start_ms: time("start_time", self.start_time)?,
             tasks: self.tasks,
-            needs: self.needs,
             ..Service::new(&spec)
         })
     }
@@ -313,7 +314,6 @@ fn service_keys(service: &Service) -> Value {
     }
     keys["start_time"] = json!(service.start_ms.map(time_text));
     keys["tasks"] = json!(service.tasks);
-    keys["needs"] = json!(service.needs);
     if service.host_network {
         keys["container"] = json!({ "host_network": true });
     }

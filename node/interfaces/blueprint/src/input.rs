@@ -6,6 +6,7 @@ use crate::{Blueprint, Files, Machine, Role, Service, ZONE_LABEL};
 use compose::ParsedFile;
 use compose::project::{Condition, Project};
 use service::check::NAME_LEN_MAX;
+use service::graph::Graph;
 use service::units;
 use std::collections::BTreeMap;
 
@@ -237,20 +238,20 @@ fn read(name: &str, files: &dyn Files) -> Result<String, String> {
 impl Blueprint {
     /// As `seaworthy apply`: the services of the file replace those of its stack. They keep their
     /// start times and the places of their volumes.
-    fn apply(&mut self, file: ParsedFile) {
+    fn apply(&mut self, mut file: ParsedFile) {
         let stack = file.stack.unwrap_or_default();
+        stack.link(&mut file.specs);
         let is_replaced = |Service { spec, .. }: &mut Service| {
             spec.stack.as_ref() == Some(&stack.name) && !stack.inactive.contains(&spec.name)
                 || file.specs.iter().any(|new| new.name == spec.name)
         };
         let replaced = Vec::from_iter(self.services.extract_if(.., is_replaced));
+        let kept = self.services.iter().map(|service| &service.spec);
+        let graph = Graph::new(kept.chain(&file.specs));
         for spec in &file.specs {
             let old = replaced.iter().find(|old| old.spec.name == spec.name);
-            let needs = stack.dependencies.iter();
-            let needs = needs.filter(|link| link.service == spec.name && link.is_required);
             self.services.push(Service {
                 start_ms: old.and_then(|old| old.start_ms),
-                needs: needs.map(|link| link.needs.clone()).collect(),
                 ..Service::new(spec)
             });
         }
@@ -259,6 +260,7 @@ impl Blueprint {
                 "Images were not read: a VOLUME or HEALTHCHECK counts only if the file has it too.";
             self.notes.push(note.to_owned());
         }
+        self.set_dependencies(&graph);
         self.notes.extend(file.notes);
         self.note_names("Left out, unless --profile chooses them", &stack.inactive);
         let jobs = stack

@@ -19,9 +19,9 @@ pub use strip::is_worker_path;
 use base::knobs::Profile;
 use service::Spec;
 use service::constraint::{Constraint, ROLE_LABEL};
+use service::graph::{Graph, split_port};
 use service::spec::{Amounts, Mode};
 use service::status::Availability;
-use service::upstreams::{Upstream, slot_and_service};
 use std::collections::BTreeMap;
 
 /// The label of a worker that names its zone.
@@ -89,8 +89,6 @@ pub struct Service {
     pub start_ms: Option<u64>,
     /// The machine of each task now, by slot. The scheduler places the remaining ones.
     pub tasks: Vec<String>,
-    /// The services that it needs, as far as known: `depends_on` and `upstreams`.
-    pub needs: Vec<String>,
     /// Whether it uses the network of its worker. `spec` has only what follows from that.
     pub host_network: bool,
     pub assumed: Assumed,
@@ -152,6 +150,25 @@ impl Blueprint {
             .filter(|machine| machine.is_worker() && machine.availability == Availability::Active)
     }
 
+    pub fn graph(&self) -> Graph {
+        Graph::new(self.services.iter().map(|service| &service.spec))
+    }
+
+    /// Stores the edges and peers of `graph`, which comes from the full specifications. Those of a
+    /// blueprint lack the variables and images that show them.
+    pub fn set_dependencies(&mut self, graph: &Graph) {
+        for Service { spec, .. } in &mut self.services {
+            let edges = graph
+                .dependencies(&spec.name)
+                .map(|(name, port)| match port {
+                    Some(port) => format!("{name}:{port}"),
+                    None => name.to_owned(),
+                });
+            spec.depends_on = edges.collect();
+            spec.placement.peer_group = graph.peers(&spec.name).first().cloned();
+        }
+    }
+
     /// Adds the note `what: a, b`, unless there are no names.
     pub fn note_names(&mut self, what: &str, names: &[String]) {
         if !names.is_empty() {
@@ -160,7 +177,7 @@ impl Blueprint {
     }
 
     /// Removes the jobs with these names, and those with a schedule: nobody calls them. Then
-    /// completes each [`Service::needs`] from `upstreams`, and drops what refers to nothing.
+    /// drops what refers to nothing.
     pub fn leave_out_jobs(&mut self, jobs: &[String]) {
         let is_job = |Service { spec, .. }: &mut Service| {
             spec.schedule.is_some() || jobs.contains(&spec.name)
@@ -174,16 +191,9 @@ impl Blueprint {
                 .iter()
                 .map(|service| service.spec.name.clone()),
         );
-        for Service { spec, needs, .. } in &mut self.services {
-            for upstream in spec.upstreams.iter().flat_map(|text| Upstream::parse(text)) {
-                let name = slot_and_service(upstream.name).map_or("", |(_, name)| name);
-                let name = name.replace('_', "-");
-                let in_stack = spec.stack.as_ref().map(|stack| format!("{stack}-{name}"));
-                needs.push(in_stack.filter(|name| names.contains(name)).unwrap_or(name));
-            }
-            needs.retain(|name| names.contains(name) && *name != spec.name);
-            needs.sort();
-            needs.dedup();
+        for Service { spec, .. } in &mut self.services {
+            spec.depends_on
+                .retain(|text| names.iter().any(|name| name == split_port(text).0));
         }
         // The volumes of a global service are named after ids of workers, which no copy has.
         self.volumes.retain(|name, _| {
@@ -202,7 +212,6 @@ impl Service {
             spec: strip::spec(spec),
             start_ms: None,
             tasks: Vec::new(),
-            needs: Vec::new(),
             host_network: spec.container.host_network,
             assumed: Assumed::default(),
         }

@@ -27,10 +27,12 @@ pub(crate) fn spec(full: &Spec) -> Spec {
         expose: full.expose.clone(),
         routes: full.routes.iter().map(route).collect(),
         upstreams: full.upstreams.clone(),
+        depends_on: full.depends_on.clone(),
         class: full.class,
         ..Spec::new(&full.name, &[PROGRAM])
     };
     kept.resources.reservations = full.resources.reservations;
+    *kept.placement.upcoming = Default::default();
     // Only a container is reached without a declared port.
     if kept.is_reachable() {
         kept.traffic.clone_from(&full.traffic);

@@ -1,6 +1,8 @@
 //! The surroundings of a Compose file, and what it defines besides services.
 
-use std::collections::BTreeMap;
+use service::Spec;
+use service::graph::Graph;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// Longest name of a stack. It leaves room for the names of its secrets.
@@ -91,6 +93,30 @@ pub struct Stack {
     pub builds: BTreeMap<String, Build>,
     /// The services whose file leaves the order of updates to `apply`.
     pub without_update_order: Vec<String>,
+}
+
+impl Stack {
+    /// Stores in each service what only the whole file shows: its dependencies, its peers, and what
+    /// the services after it need. A cluster accepts these fields from feature level 0.2.
+    pub fn link(&self, specs: &mut [Spec]) {
+        for spec in specs.iter_mut().filter(|spec| spec.builtin.is_none()) {
+            let links = self.dependencies.iter().filter(|link| {
+                link.service == spec.name
+                    && link.is_required
+                    && link.condition != Condition::Completed
+            });
+            let names = BTreeSet::from_iter(links.map(|link| link.needs.clone()));
+            spec.depends_on.extend(names);
+        }
+        let graph = Graph::new(specs.iter());
+        for spec in specs
+            .iter_mut()
+            .filter(|spec| spec.placement.peer_group.is_none())
+        {
+            spec.placement.peer_group = graph.peers(&spec.name).first().cloned();
+        }
+        service::grouping::set_upcoming(specs.iter_mut().collect());
+    }
 }
 
 /// How the image of a service is built.

@@ -13,6 +13,9 @@ pub(crate) struct NewSpecFields {
     update: NewUpdateFields,
     #[serde(default)]
     ports: Vec<NewPortFields>,
+    depends_on: Option<IgnoredAny>,
+    #[serde(default)]
+    placement: NewPlacementFields,
 }
 
 #[derive(Default, Deserialize)]
@@ -32,11 +35,20 @@ struct NewContainerFields {
     dns: Option<IgnoredAny>,
 }
 
+#[derive(Default, Deserialize)]
+struct NewPlacementFields {
+    peer_group: Option<IgnoredAny>,
+    upcoming: Option<IgnoredAny>,
+}
+
 impl NewSpecFields {
     pub(crate) fn are_used(&self) -> bool {
         self.builtin.is_some()
             || self.update.start_first_on_shutdown.is_some()
             || self.ports.iter().any(|port| port.mode == PortMode::Ipv4)
+            || self.depends_on.is_some()
+            || self.placement.peer_group.is_some()
+            || self.placement.upcoming.is_some()
             || self.container.alias_checks.is_some()
             || self.container.dns.is_some()
     }

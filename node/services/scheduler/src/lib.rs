@@ -19,7 +19,7 @@
 //! - [`usage`]: resources in use on each worker
 //! - [`filter`]: whether a worker fits a task, and why not ([`service::constraint`]: placement
 //!   constraints)
-//! - [`place`]: the best of the workers that fit
+//! - [`place`]: the best of the workers that fit, with `affinity` for the services of a stack
 //! - `slots`: the slots of a service and the state of each
 //! - [`mod@reconcile`]: changes that follow from desired and observed state
 //! - `rollout`: planned replacement of tasks
@@ -119,6 +119,7 @@
 //! - While tasks are pending, each pass counts the resources in use on all workers, which reads all
 //!   tasks.
 
+mod affinity;
 pub mod assignment_size;
 pub mod change;
 pub mod filter;

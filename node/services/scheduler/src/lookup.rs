@@ -45,6 +45,14 @@ impl Services {
         self.by_id.get_mut(id)
     }
 
+    pub fn of_stack(&self, stack: &str) -> Vec<&Service> {
+        // Their names start with `STACK-`, and `.` is the character after `-`.
+        let ids = self.by_name.range(format!("{stack}-")..format!("{stack}."));
+        ids.filter_map(|(_, id)| self.by_id.get(id))
+            .filter(|service| service.current.spec.stack.as_deref() == Some(stack))
+            .collect()
+    }
+
     pub fn named(&self, name: &str) -> Option<&Service> {
         self.by_id.get(self.by_name.get(name)?)
     }

@@ -3,9 +3,11 @@
 //! Tasks are placed service by service, so that common work is done once. Copies that have no
 //! volumes and no other task in their slot go through ordered queues, one per spread domain (such
 //! as a zone): a choice costs one look at each domain and a logarithm, whatever the number of
-//! workers. The few other tasks (with a volume, of a global service, or replacing a running task)
-//! compare all workers. Both give the result that comparing all workers for each task would give.
+//! workers. The few other tasks (with a volume, of a global service, placed with their stack, or
+//! replacing a running task) compare all workers. Both give the result that comparing all workers
+//! for each task would give.
 
+use super::affinity::{Affinity, Rank};
 use super::change::Change;
 use super::filter::Requirements;
 use super::model::{ClusterView, LeaderContext, Service, Task, Worker};
@@ -105,6 +107,9 @@ struct Placer<'a> {
     usage: ClusterUsage,
     /// Of the group that is being placed.
     preferences: Preferences,
+    /// Of the same group.
+    ranks: BTreeMap<WorkerId, Rank>,
+    stacks: BTreeMap<&'a str, Affinity<'a>>,
     changes: Vec<Change>,
 }
 
@@ -117,6 +122,8 @@ impl<'a> Placer<'a> {
             view,
             usage: ClusterUsage::for_placement(view, context),
             preferences: Preferences::default(),
+            ranks: BTreeMap::new(),
+            stacks: BTreeMap::new(),
             changes: Vec::new(),
         }
     }
@@ -135,7 +142,17 @@ impl<'a> Placer<'a> {
         if suitable.is_empty() {
             return;
         }
-        let plain = spec.mode == Mode::Replicated && spec.volumes.is_empty();
+        self.ranks.clear();
+        if let Some(stack) = spec.stack.as_deref() {
+            let view = self.view;
+            let affinity = self
+                .stacks
+                .entry(stack)
+                .or_insert_with(|| Affinity::new(view, stack));
+            self.ranks = affinity.ranks(service, &self.usage, &suitable);
+        }
+        let plain =
+            spec.mode == Mode::Replicated && spec.volumes.is_empty() && self.ranks.is_empty();
         let (simple, special): (Vec<&Task>, Vec<&Task>) = tasks.iter().partition(|task| {
             plain
                 && !self.preferences.applies_to(task.slot)
@@ -181,7 +198,18 @@ impl<'a> Placer<'a> {
             let failed = self.usage.failed_recently(task.service, worker.id);
             let progress = self.preferences.progress(task.slot, worker.id);
             let must_pull = self.preferences.must_pull(task.slot, worker.id);
-            (progress, failed, must_pull, places.counts(worker.id), score)
+            let rank = self.ranks.get(&worker.id).copied();
+            // A volume stays for good, so its stack matters more than a quick start.
+            let volume_rank = rank.filter(|_| need.has_volumes());
+            (
+                progress,
+                volume_rank,
+                failed,
+                must_pull,
+                rank,
+                places.counts(worker.id),
+                score,
+            )
         })
     }
 

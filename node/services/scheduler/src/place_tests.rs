@@ -578,3 +578,92 @@ fn users_of_a_path_wait_for_the_worker_that_has_its_files() {
         assert_eq!(place(&view, &context()).is_empty(), waits, "{path}");
     }
 }
+
+/// A service with one replica and a volume. `name` is `STACK-SERVICE`.
+fn member(name: &str, volume: u8) -> Spec {
+    Spec {
+        name: name.to_owned(),
+        stack: name.split('-').next().map(str::to_owned),
+        replicas: 1,
+        ..with_volumes([volume])
+    }
+}
+
+/// Creates the services, and places all pending tasks. Returns their workers.
+fn deploy(view: &mut ClusterView, specs: &[Spec]) -> Vec<u64> {
+    for spec in specs {
+        let id = view.services.len() as u64 + 1;
+        add(view, id, spec.clone(), u64::from(spec.replicas));
+    }
+    let mut workers = Vec::new();
+    for change in place(view, &context()) {
+        view.apply(&change, 10_000);
+        if let Change::Assign { worker, .. } = change {
+            workers.push(worker.0);
+        }
+    }
+    workers
+}
+
+#[test]
+fn a_stack_stays_together_while_stacks_replicas_and_peers_spread() {
+    let mut view = cluster(3);
+    let specs = [member("a-db", 1), member("b-db", 2), member("a-app", 3)];
+    assert_eq!(deploy(&mut view, &specs), [1, 2, 1]);
+    assert_eq!(deploy(&mut view, &[member("b-app", 4)]), [2]);
+    let mut web = member("a-web", 0);
+    (web.replicas, web.volumes) = (3, Vec::new());
+    assert_eq!(deploy(&mut view, &[web]), [3, 1, 2]);
+    let mut brokers = [member("a-k1", 5), member("a-k2", 6), member("a-k3", 7)];
+    for broker in &mut brokers {
+        broker.placement.peer_group = Some("k".to_owned());
+    }
+    assert_eq!(deploy(&mut view, &brokers), [3, 1, 2]);
+}
+
+#[test]
+fn the_first_service_goes_where_the_whole_stack_fits() {
+    for at_once in [1, 3] {
+        let mut view = cluster(3);
+        view.workers.insert(WorkerId(2), worker(2, 2, 2_000));
+        let mut specs = [member("a-db", 1), member("a-queue", 2), member("a-app", 3)];
+        for spec in &mut specs {
+            spec.resources.reservations.cpu_milli = 1_000;
+        }
+        specs[2].placement.constraints = vec!["node.name != w1".to_owned()];
+        if at_once == 1 {
+            service::grouping::set_upcoming(specs.iter_mut().collect());
+        }
+        let workers = specs
+            .chunks(at_once)
+            .flat_map(|specs| deploy(&mut view, specs));
+        assert_eq!(Vec::from_iter(workers), [3, 3, 3]);
+    }
+}
+
+#[test]
+fn a_stack_that_fits_nowhere_is_split() {
+    let mut specs = [member("a-db", 1), member("a-queue", 2), member("a-app", 3)];
+    for spec in &mut specs {
+        spec.resources.reservations.cpu_milli = 30_000;
+    }
+    assert_eq!(deploy(&mut cluster(3), &specs), [1, 1, 2]);
+}
+
+#[test]
+fn replacements_stay_together_and_volumes_stay_behind() {
+    let mut view = cluster(3);
+    let mut specs = [member("a-db", 1), member("a-app", 0), member("a-web", 0)];
+    specs[1].volumes.clear();
+    specs[2].volumes.clear();
+    assert_eq!(deploy(&mut view, &specs), [1, 1, 1]);
+    view.workers.get_mut(&WorkerId(1)).unwrap().status = Status::Down;
+    for change in crate::reconcile(&view, &context()).changes {
+        view.apply(&change, 10_000);
+    }
+    let live = view.tasks.values().filter(|task| task.is_live());
+    assert_eq!(
+        Vec::from_iter(live.filter_map(|task| task.worker)),
+        [WorkerId(2); 2]
+    );
+}

@@ -223,7 +223,13 @@ impl Copies<'_> {
             .filter(|worker| !taken.contains(&worker.id));
         let mut others = Vec::from_iter(others.filter(|worker| need.is_eligible(worker).is_ok()));
         // Each service starts at another worker, which spreads the images over the disks.
-        let first = service.id.0.checked_rem(others.len() as u64).unwrap_or(0);
+        // Those that fail over together start at the same one.
+        let is_grouped = self.spec.is_on_one_worker() && self.spec.placement.peer_group.is_none();
+        let offset: u64 = match &self.spec.stack {
+            Some(stack) if is_grouped => stack.bytes().map(u64::from).sum(),
+            _ => service.id.0,
+        };
+        let first = offset.checked_rem(others.len() as u64).unwrap_or(0);
         others.rotate_left(first as usize);
         others.sort_by_cached_key(|worker| {
             (

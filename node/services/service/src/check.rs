@@ -180,6 +180,7 @@ impl Spec {
     }
 
     fn check_placement(&self, faults: &mut Vec<String>) {
+        self.check_grouping(faults);
         let placement = &self.placement;
         not_too_many("constraints", placement.constraints.len(), faults);
         not_too_many("spread", placement.spread.len(), faults);

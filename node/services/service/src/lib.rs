@@ -8,6 +8,7 @@
 //! reports all errors; [`constraint`], placement constraints; [`ports`], [`routes`] and
 //! [`upstreams`]; [`traffic`], limits for connections; [`container`], [`archive`] and [`template`];
 //! [`networks`], who reaches whom, and by which [`names`];
+//! [`graph`], who depends on whom; [`grouping`], which services are placed together;
 //! [`schedule`], times of jobs; [`units`], parsers for amounts; [`task`], the states of a task;
 //! [`status`], those of rollouts and workers.
 //!
@@ -23,6 +24,8 @@ pub mod check;
 pub mod class;
 pub mod constraint;
 pub mod container;
+pub mod graph;
+pub mod grouping;
 pub mod latency;
 mod mount;
 pub mod names;

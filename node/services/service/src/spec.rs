@@ -124,6 +124,10 @@ pub struct Spec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
     pub upstreams: Vec<String>,
+    /// Services without which it fails, as `NAME` or `NAME:PORT` with their full names. Only
+    /// predictions and placement use it. Changes start no rollout.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub depends_on: Vec<String>,
     /// Tasks without an image resolve the names of services, as containers do. Their workers must
     /// run as root, with iproute2 and nftables.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -346,6 +350,12 @@ pub struct Placement {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
     pub with_volumes: Vec<String>,
+    /// Services of a stack with the same value spread like replicas. Changes start no rollout.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peer_group: Option<String>,
+    /// Set by `apply`, and used only to place the first task.
+    #[serde(skip_serializing_if = "is_default")]
+    pub upcoming: Box<crate::grouping::Upcoming>,
 }
 
 /// When running tasks are moved for a better spread.
@@ -519,6 +529,7 @@ impl Spec {
             expose: Vec::new(),
             routes: Vec::new(),
             upstreams: Vec::new(),
+            depends_on: Vec::new(),
             cluster_dns: false,
             traffic: Traffic::default(),
             class: Default::default(),
@@ -570,6 +581,7 @@ impl Spec {
             update: Update::default(),
             labels: BTreeMap::new(),
             ports: spec.template_ports(),
+            depends_on: Vec::new(),
             routes: Vec::new(),
             traffic: Traffic::default(),
             class: Default::default(),
@@ -578,6 +590,8 @@ impl Spec {
             placement: Placement {
                 rebalance: Rebalance::default(),
                 with_volumes: Vec::new(),
+                peer_group: None,
+                upcoming: Box::default(),
                 ..spec.placement.clone()
             },
             backup: None,

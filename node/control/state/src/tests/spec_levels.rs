@@ -37,6 +37,16 @@ const LATER: &[Later] = &[
             ..Port::default()
         })
     }),
+    ("Spec.depends_on", |spec| {
+        spec.depends_on.push("a".to_owned())
+    }),
+    ("Placement.peer_group", |spec| {
+        spec.placement.peer_group = Some("a".to_owned())
+    }),
+    ("Placement.upcoming", with_upcoming),
+    ("Upcoming.constraints", with_upcoming),
+    ("Upcoming.reservations", with_upcoming),
+    ("Upcoming.volumes", with_upcoming),
     ("Container.alias_checks", with_alias_check),
     ("RoutingCheck.port", with_alias_check),
     ("RoutingCheck.path", with_alias_check),
@@ -53,6 +63,10 @@ const LATER: &[Later] = &[
         spec.container.dns.servers.push([10_u8, 0, 0, 1].into())
     }),
 ];
+
+fn with_upcoming(spec: &mut Spec) {
+    spec.placement.upcoming.reservations.cpu_milli = 1;
+}
 
 fn with_alias_check(spec: &mut Spec) {
     let (port, path) = (1, "/".to_owned());

@@ -7,6 +7,7 @@ use api_types::brokers::BrokerInfo;
 use api_types::nodes::NodeInfo;
 use api_types::operations::{
     ListBrokers, ListNodes, ListServices, ListTasks, ListTopics, ListVolumes, ShowStats, ShowTopic,
+    ShowTraffic,
 };
 use api_types::params::TOPIC;
 use api_types::services::{ServiceInfo, TaskInfo};
@@ -15,6 +16,7 @@ use client::remote::Remote;
 use serde_json::json;
 use service::Desired;
 use service::constraint::ROLE_LABEL;
+use service::graph::Graph;
 use service::spec::Mode;
 use std::collections::BTreeMap;
 
@@ -49,7 +51,18 @@ pub(crate) async fn run(remote: &Remote) -> Result<CommandOutput, Error> {
     }
     let services = remote.list(Call::<ListServices>::new()).await?.0.services;
     let tasks = remote.list(Call::<ListTasks>::new()).await?.0.tasks;
-    add_services(&mut blueprint, &services, &tasks);
+    let mut graph = Graph::new(services.iter().map(|info| &info.spec));
+    let traffic = remote.call(Call::<ShowTraffic>::new()).await?.0;
+    for calls in &traffic.calls {
+        if let Some(caller) = &calls.caller {
+            graph.add(caller, &calls.service, None);
+        }
+    }
+    if !traffic.problems.is_empty() {
+        let note = "Some workers did not report their traffic, so `depends_on` may be incomplete.";
+        blueprint.notes.push(note.to_owned());
+    }
+    add_services(&mut blueprint, &services, &tasks, &graph);
 
     let text = blueprint.to_toml();
     Ok(CommandOutput::new(json!({ "toml": text }), text))
@@ -191,7 +204,12 @@ async fn add_topics(
     Ok(())
 }
 
-fn add_services(blueprint: &mut Blueprint, services: &[ServiceInfo], tasks: &[TaskInfo]) {
+fn add_services(
+    blueprint: &mut Blueprint,
+    services: &[ServiceInfo],
+    tasks: &[TaskInfo],
+    graph: &Graph,
+) {
     let mut machines = blueprint.machines.iter();
     let some_lack_containers =
         machines.any(|machine| machine.labels.contains_key(CONTAINERS_LABEL));
@@ -215,13 +233,10 @@ fn add_services(blueprint: &mut Blueprint, services: &[ServiceInfo], tasks: &[Ta
         }
         blueprint.services.push(service);
     }
+    blueprint.set_dependencies(graph);
     blueprint.leave_out_jobs(&jobs);
     let what = "These name no health check, so their start times may end before they answer (see --start-time)";
     blueprint.note_names(what, &unchecked);
-    if services.iter().any(|info| info.spec.stack.is_some()) {
-        let note = "A cluster does not keep `depends_on`: add `needs` to a service that fails with another.";
-        blueprint.notes.push(note.to_owned());
-    }
 }
 
 /// The median time from the assignment of a task until it ran, with the pull of its image.

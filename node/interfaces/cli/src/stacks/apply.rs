@@ -226,7 +226,18 @@ impl Run<'_> {
             Err(Error::Remote(error)) if error.code == Code::Forbidden => true,
             result => result?.0.feature_level >= base::feature_level::V0_2,
         };
+        if is_upgraded {
+            self.stack.link(specs);
+        }
         for spec in specs {
+            // It has been placed, so a change to a later service is no reason to update it.
+            if let Some(old) = self.existing.iter().find(|old| old.name == spec.name)
+                && spec.builtin.is_none()
+            {
+                spec.placement
+                    .upcoming
+                    .clone_from(&old.spec.placement.upcoming);
+            }
             spec.update.start_first_on_shutdown =
                 is_upgraded && self.stack.without_update_order.contains(&spec.name);
             for port in &mut spec.ports {

@@ -209,6 +209,7 @@ impl ServiceReader<'_, '_> {
                 let of_file = self.defined.secrets.get(&name).cloned();
                 spec.container.registry_secret = of_file.or(Some(name));
             }
+            "x-peer-group" => spec.placement.peer_group = Some(report.text(&path, node)),
             "x-backup" => spec.backup = volumes::backup(&path, node, report),
             "storage_opt" => spec.container.storage_bytes = volumes::size(&path, node, report),
             "x-schedule" => spec.schedule = Some(report.text(&path, node)),
