@@ -5,24 +5,67 @@
 
 use crate::Clock;
 use crate::serve::ACCEPT_PAUSE;
+use std::any::Any;
 use std::future::Future;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_os::net::TcpStream;
 
 /// A boxed future, as the traits of this interface return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A bidirectional stream.
-pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait ByteStream: Any + AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
+impl<T: Any + AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
 /// An open connection.
 pub type Stream = Box<dyn ByteStream>;
+
+/// A stream around a socket. As a `Box<dyn SocketWrapper>` in a [`Stream`], it can be [`reset`].
+pub trait SocketWrapper: ByteStream {
+    fn socket(&self) -> Option<&TcpStream>;
+}
+
+/// Closes a connection with an RST, and discards unsent data. Its peer gets an error, and so cannot
+/// take a truncated response for a complete one. A stream without a socket is just closed.
+pub fn reset(stream: Stream) {
+    if let Some(socket) = socket_of(&stream) {
+        // It may have been reset already.
+        socket2::SockRef::from(socket)
+            .set_linger(Some(Duration::ZERO))
+            .ok();
+    }
+}
+
+/// None for a stream without a socket.
+pub fn peer_address(stream: &Stream) -> Option<SocketAddr> {
+    socket_of(stream)?.peer_addr().ok()
+}
+
+/// Enables TCP keepalive after `idle`, if the stream has a socket.
+pub fn keep_alive(stream: &Stream, idle: Duration) {
+    if let Some(socket) = socket_of(stream) {
+        let keepalive = socket2::TcpKeepalive::new().with_time(idle);
+        // The next read reports a broken socket.
+        socket2::SockRef::from(socket)
+            .set_tcp_keepalive(&keepalive)
+            .ok();
+    }
+}
+
+fn socket_of(stream: &Stream) -> Option<&TcpStream> {
+    let stream: &dyn Any = &**stream;
+    match stream.downcast_ref::<Box<dyn SocketWrapper>>() {
+        Some(wrapper) => wrapper.socket(),
+        None => stream.downcast_ref(),
+    }
+}
 
 /// Implementation of a network.
 pub trait NetDriver: Send + Sync {

@@ -30,6 +30,10 @@ impl FirstBytes {
         })
     }
 
+    pub fn bytes(&self) -> [u8; LENGTH] {
+        self.bytes
+    }
+
     /// Whether this is the preface of HTTP/2.
     pub fn is_http2(&self) -> bool {
         self.bytes == *b"PRI"
