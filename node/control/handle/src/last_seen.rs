@@ -30,7 +30,10 @@ impl LastSeen {
                 ..
             }) => (*worker, *incarnation),
             Call::Report(reports) => (reports.worker, reports.incarnation),
-            Call::LastSeen { .. } | Call::Probe { .. } | Call::LastContacts => return,
+            Call::LastSeen { .. }
+            | Call::Probe { .. }
+            | Call::ProbeWorker { .. }
+            | Call::LastContacts => return,
         };
         if cluster
             .fleet

@@ -7,7 +7,7 @@
 
 use base::types::{ServiceId, WorkerId};
 use fleet::Fleet;
-use scheduler::model::{Service, Task};
+use scheduler::model::{Service, Status, Task};
 use service::builtin::Builtin;
 use service::spec::{Mode, Traffic};
 use state::ClusterState;
@@ -24,6 +24,8 @@ pub struct Endpoints {
     services: BTreeMap<ServiceId, (u64, ServiceEndpoints)>,
     /// The hosts of the workers, and the entry at which they were seen to change.
     workers: (u64, BTreeMap<WorkerId, String>),
+    /// The same for the workers that are unreachable or down.
+    unreachable: (u64, BTreeSet<WorkerId>),
     /// The newest entry that it contains.
     index: u64,
     /// The last entry at which a service changed or disappeared.
@@ -83,6 +85,16 @@ impl Endpoints {
             self.workers = (cluster.index, hosts.collect());
             self.changed = cluster.index;
         }
+        let workers = cluster.fleet.view.workers.values();
+        let gone = BTreeSet::from_iter(
+            workers
+                .filter(|worker| worker.is_gone())
+                .map(|worker| worker.id),
+        );
+        if self.index == 0 || gone != self.unreachable.1 {
+            self.unreachable = (cluster.index, gone);
+            self.changed = cluster.index;
+        }
         self.index = cluster.index;
     }
 
@@ -104,6 +116,7 @@ impl Endpoints {
             changed: changed.map(|(_, service)| part(service, worker)).collect(),
             services: self.services.keys().copied().collect(),
             workers: (self.workers.0 > after).then(|| self.workers.1.clone()),
+            unreachable: (self.unreachable.0 > after).then(|| self.unreachable.1.clone()),
         })
     }
 }
@@ -158,13 +171,16 @@ fn part(service: &ServiceEndpoints, worker: WorkerId) -> ServiceEndpoints {
 fn of_service(cluster: &ClusterState, service: &Service) -> ServiceEndpoints {
     let spec = &service.current.spec;
     let tasks = || cluster.fleet.view.tasks.of_service(service.id);
-    let healthy = tasks().filter(|task| task.is_available());
+    let has_healthy = tasks().any(|task| task.is_available());
+    let is_listed =
+        |task: &Task| task.is_available() || !has_healthy && is_last_resort(&cluster.fleet, task);
+    let healthy = tasks().filter(|task| is_listed(task));
     let starting = tasks()
         .filter(|task| task.is_live() && !task.is_available())
         .filter_map(|task| endpoint(&cluster.fleet, task))
         .filter(|endpoint| endpoint.tunnel.is_some());
     // A rollout that changes networks leaves the old ones with its last old task.
-    let running = tasks().filter(|task| task.is_live());
+    let running = tasks().filter(|task| task.is_live() || is_listed(task));
     let mut networks = spec.networks();
     for version in BTreeSet::from_iter(running.map(|task| task.version)) {
         let earlier = cluster.fleet.specs.get(&(service.id, version));
@@ -215,6 +231,15 @@ fn of_service(cluster: &ClusterState, service: &Service) -> ServiceEndpoints {
             .filter(|_| !spec.acme_hosts().is_empty())
             .cloned(),
     }
+}
+
+/// Whether a task was healthy when it was given up early. Its callers may still reach it, and its
+/// replacement may find no worker, so it is better than no task at all.
+fn is_last_resort(fleet: &Fleet, task: &Task) -> bool {
+    let worker = task.worker.and_then(|id| fleet.view.workers.get(&id));
+    (task.state, task.desired) == (service::State::Running, service::Desired::Run)
+        && !task.restarting
+        && worker.is_some_and(|worker| worker.status == Status::Ready)
 }
 
 /// None for a task that has reported no ports.

@@ -4,6 +4,7 @@
 //! [`Completion`].
 
 use super::liveness::PeerView;
+use super::prober::Evidence;
 use super::registration::acknowledged;
 use super::{Context, leading_term};
 use base::error::{Code, Error};
@@ -12,6 +13,7 @@ use base::types::{Consistency, Epoch, NodeId, Role, Term, WorkerId};
 use fleet::Command;
 use fleet::command::WorkerRegistration;
 use handle::Answer;
+use rt::Instant;
 use rt::net::BoxFuture;
 use scheduler::model::Status;
 use scheduler::{Change, LeaderContext, Plan, Reconciler};
@@ -52,6 +54,9 @@ pub(super) enum JobResult {
     Registered,
     Reported,
     DiskRecorded(Result<(), Error>),
+    /// The result of the probe that began at this time.
+    Probed(WorkerId, Instant, Evidence),
+    ReachabilityRecorded(WorkerId, Result<(), Error>),
     /// The reconciler computed a plan. None: the node is stopping.
     PassDone(Option<Box<PassResult>>),
     /// The whole plan was applied, or an error.
@@ -212,6 +217,31 @@ pub(super) fn record_disk(context: Context, term: Term, call: &HeartbeatCall) ->
     };
     job(term, async move {
         JobResult::DiskRecorded(context.command(&command).await.map(drop))
+    })
+}
+
+/// Has all voters probe the machine of `worker`.
+pub(super) fn probe(context: Context, term: Term, worker: WorkerId, now: Instant) -> Job {
+    job(term, async move {
+        JobResult::Probed(worker, now, context.probe_with_voters(worker).await)
+    })
+}
+
+pub(super) fn record_reachability(
+    context: Context,
+    term: Term,
+    worker: WorkerId,
+    epoch: Epoch,
+    is_reachable: bool,
+) -> Job {
+    let command = Command::WorkerReachability {
+        term,
+        worker,
+        epoch,
+        is_reachable,
+    };
+    job(term, async move {
+        JobResult::ReachabilityRecorded(worker, context.command(&command).await.map(drop))
     })
 }
 

@@ -11,16 +11,17 @@ use super::jobs::{self, Heartbeat, Job, JobResult, PendingReport};
 use super::leases::Leases;
 use super::liveness::{Liveness, unadopted_contacts};
 use super::registration::{self, Decision};
+use super::suspects::Suspects;
 use super::{Context, leading_term, not_leader};
 use crate::metrics::{TaskCounts, reset_fleet};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
-use base::types::{NodeId, Term};
+use base::types::{NodeId, Term, WorkerId};
 use handle::{Answer, QueuedCall};
 use rt::Instant;
 use scheduler::Reconciler;
 use state::ClusterState;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use worker_protocol::report::WorkerReports;
@@ -79,6 +80,10 @@ pub(super) struct LeaderState {
     /// Since when the leader's time has followed the monotonic clock, milliseconds.
     clock_stable_since_ms: u64,
     liveness: Liveness,
+    suspects: Suspects,
+    next_suspects_check: Instant,
+    /// Workers whose mark as unreachable is being set or cleared.
+    recording_reachability: BTreeSet<WorkerId>,
     leases: Leases,
     /// Calls that arrived before `caught_up`.
     early_calls: Vec<QueuedCall>,
@@ -88,6 +93,8 @@ pub(super) struct LeaderState {
     confirmed: Vec<Heartbeat>,
     /// The instant for which the last plan was computed.
     planned_at: Instant,
+    /// The workers whose shortened leases that plan may take for expired.
+    planned_without: BTreeSet<WorkerId>,
     /// Reports that wait to be proposed, with their sizes in bytes.
     pending_reports: Vec<(PendingReport, usize)>,
     report_bytes: usize,
@@ -135,11 +142,15 @@ impl LeaderState {
             time: (now, context.clock.wall_ms()),
             clock_stable_since_ms: 0,
             liveness: Liveness::new(unheard_extra(&context.knobs)),
+            suspects: Suspects::new(context.knobs.worker_unreachable),
+            next_suspects_check: now,
+            recording_reachability: BTreeSet::new(),
             leases: Leases::new(context.knobs.worker_lease, now),
             early_calls: Vec::new(),
             unconfirmed: Vec::new(),
             confirmed: Vec::new(),
             planned_at: now,
+            planned_without: BTreeSet::new(),
             pending_reports: Vec::new(),
             report_bytes: 0,
             report_deadline: now,
@@ -253,7 +264,9 @@ impl LeaderState {
             Call::Heartbeat(call) => self.on_heartbeat(call, answer),
             Call::Report(reports) => self.on_report(reports, answer),
             Call::LastSeen { workers } => answer(Ok(self.context.last_seen_reply(&workers))),
-            Call::Probe { .. } => unreachable!("the manager task answers probes itself"),
+            Call::Probe { .. } | Call::ProbeWorker { .. } => {
+                unreachable!("the manager task answers probes itself")
+            }
         }
     }
 
@@ -268,6 +281,7 @@ impl LeaderState {
             Err(error) => answer(Err(error)),
             Ok(Decision::Unchanged { worker, epoch }) => {
                 self.liveness.on_registration(worker, now);
+                self.suspects.on_contact(worker);
                 answer(Ok(self.context.registration_reply(worker, epoch)));
             }
             Ok(Decision::Removed { worker, reason }) => {
@@ -312,6 +326,7 @@ impl LeaderState {
             Err(over) => return answer(Ok(*over)),
         };
         self.liveness.on_heartbeat(call.worker, call.authority, now);
+        self.suspects.on_contact(call.worker);
         let known = self.cluster.fleet.view.workers.get(&call.worker);
         if known.is_some_and(|known| known.cannot_save != call.cannot_save)
             && !self.in_flight.recording_disk
@@ -324,8 +339,11 @@ impl LeaderState {
             let now_ms = self.time_ms(now);
             self.liveness.on_fully_reported(call.worker, now_ms);
         }
+        let version = details.assignments_version;
+        if is_unreachable(&self.cluster, call.worker) {
+            self.record_reachability(call.worker, call.epoch, true);
+        }
         if !registration::needs_lease(&self.cluster.fleet, call.worker) {
-            let version = details.assignments_version;
             return answer(Ok(self.context.heartbeat_reply(&call, version, 0)));
         }
         if self.unconfirmed.len() + self.confirmed.len() < self.context.knobs.worker_calls_max {
@@ -350,6 +368,7 @@ impl LeaderState {
             Err(over) => return answer(Ok(*over)),
         }
         self.liveness.on_contact(reports.worker, now);
+        self.suspects.on_contact(reports.worker);
         if self.pending_reports.len() >= self.context.knobs.worker_calls_max {
             return answer(Err(overloaded()));
         }
@@ -373,6 +392,9 @@ impl LeaderState {
                 if self.caught_up {
                     self.counted_index = self.cluster.index;
                     self.liveness.update_workers(&self.cluster, now);
+                    // The last leader may have died with its machine: probe all workers at once.
+                    self.suspects
+                        .add(self.liveness.expired(now, Duration::ZERO), now);
                     let early = std::mem::take(&mut self.early_calls);
                     early.into_iter().for_each(|asked| self.on_call(asked));
                 }
@@ -394,6 +416,15 @@ impl LeaderState {
             JobResult::DiskRecorded(result) => {
                 self.in_flight.recording_disk = false;
                 self.succeeded("record the state of a worker's disk", result);
+            }
+            JobResult::Probed(worker, began, evidence) => {
+                if let Some(due) = self.suspects.on_probed(worker, began, evidence, now) {
+                    self.next_suspects_check = self.next_suspects_check.min(due);
+                }
+            }
+            JobResult::ReachabilityRecorded(worker, result) => {
+                self.recording_reachability.remove(&worker);
+                self.succeeded("record whether a worker is reachable", result);
             }
             JobResult::PassDone(passed) => {
                 self.in_flight.planning = false;
@@ -458,7 +489,10 @@ impl LeaderState {
     /// however long the plan takes.
     fn grant_leases(&mut self) {
         let (leases, planned) = (&self.leases, self.planned_at);
-        let waits = |call: &HeartbeatCall| leases.remaining(call.worker, planned).is_zero();
+        let waits = |call: &HeartbeatCall| {
+            leases.remaining(call.worker, planned).is_zero()
+                || self.planned_without.contains(&call.worker)
+        };
         let (waiting, granted): (Vec<Heartbeat>, Vec<Heartbeat>) =
             std::mem::take(&mut self.confirmed)
                 .into_iter()
@@ -481,6 +515,12 @@ impl LeaderState {
                     continue;
                 }
             };
+            // A plan that relies on the end of a lease may still be committed after a timeout. The
+            // entry that clears the mark comes after it.
+            if is_unreachable(&cluster, call.worker) {
+                answer(Ok(self.context.heartbeat_reply(&call, version, 0)));
+                continue;
+            }
             // The plan in flight may replace the tasks of a worker whose lease had expired.
             debug_assert!(
                 !self.in_flight.planning || !self.leases.remaining(call.worker, planned).is_zero()
@@ -515,6 +555,9 @@ impl LeaderState {
         }
         if !self.in_flight.checking_liveness && all_heard && now >= self.next_liveness_check {
             jobs.extend(self.check_liveness(now));
+        }
+        if all_heard && self.suspects_due().is_some_and(|due| now >= due) {
+            self.check_suspects(now);
         }
         if let Some(target) = self.transfer_target.take() {
             jobs.push(jobs::transfer_leadership(
@@ -604,6 +647,7 @@ impl LeaderState {
                 self.suspicion_published_at
                     .plus(self.context.knobs.worker_heartbeat)
             }),
+            self.suspects_due(),
             self.pass_due(now).filter(|_| !self.in_flight.planning),
             self.can_wait(now)
                 .then_some(self.reconcile_timer.not_before),
@@ -635,6 +679,11 @@ pub(super) fn on_late_job(context: &Context, what: JobResult) {
             (heartbeat.answer)(Err(not_leader(context)));
         }
     }
+}
+
+fn is_unreachable(cluster: &ClusterState, worker: WorkerId) -> bool {
+    let worker = cluster.fleet.view.workers.get(&worker);
+    worker.is_some_and(|worker| worker.unreachable_ms.is_some())
 }
 
 fn overloaded() -> Error {

@@ -8,7 +8,7 @@
 use base::types::WorkerId;
 use rt::Instant;
 use scheduler::model;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Clocks may drift by 1/`DRIFT_DIVISOR` against each other (docs/use/orchestration.md, section 3).
@@ -17,6 +17,8 @@ const DRIFT_DIVISOR: u32 = 100;
 /// Lease expiry times, by the leader's monotonic clock.
 #[derive(Clone, Debug)]
 pub(super) struct Leases {
+    /// Duration of a lease as workers count it.
+    lease: Duration,
     /// Duration of a lease plus the drift.
     duration: Duration,
     /// When all leases of earlier leaders have certainly expired.
@@ -30,6 +32,7 @@ impl Leases {
     pub(super) fn new(lease: Duration, now: Instant) -> Self {
         let whole = lease + lease / DRIFT_DIVISOR;
         Leases {
+            lease,
             duration: whole,
             earlier_leaders_until: now.plus(whole),
             until: BTreeMap::new(),
@@ -52,6 +55,26 @@ impl Leases {
         until.since(now)
     }
 
+    /// The workers that may still hold their lease, although the shorter one of a task has expired.
+    pub(super) fn shortened_and_expired(
+        &self,
+        view: &model::ClusterView,
+        now: Instant,
+    ) -> BTreeSet<WorkerId> {
+        let workers = view.workers.keys().copied();
+        let expired = workers.filter(|worker| {
+            let left = self.remaining(*worker, now);
+            let is_over = |ms: u64| left + Duration::from_millis(ms) <= self.lease;
+            !left.is_zero()
+                && is_over(service::spec::LEASE_MS_MIN)
+                && view
+                    .tasks
+                    .of_worker(*worker)
+                    .any(|task| task.lease_ms.is_some_and(is_over))
+        });
+        expired.collect()
+    }
+
     /// The leases in the scheduler's form. Drops expired leases once nothing depends on them.
     pub(super) fn at(&mut self, now: Instant) -> model::Leases {
         if self.earlier_leaders_until <= now {
@@ -60,6 +83,7 @@ impl Leases {
         let until = self.until.iter();
         model::Leases {
             now_ms: floor_ms(now),
+            duration_ms: u64::try_from(self.lease.as_millis()).unwrap_or(0),
             default_until_ms: ceil_ms(self.earlier_leaders_until),
             until_ms: until
                 .map(|(worker, until)| (*worker, ceil_ms(*until)))

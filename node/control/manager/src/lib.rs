@@ -39,6 +39,7 @@
 //! - `registration`: validates registrations, heartbeats and reports
 //! - `liveness` with `failure_detector`: last contact of each worker, and which workers have
 //!   expired
+//! - `suspects` with `prober`: which silent workers are unreachable, long before they expire
 //! - `leases`: when leases expire
 //! - `assignments`: the tasks that a worker must run
 //! - `leader`: the state of one leader's term
@@ -67,8 +68,10 @@ mod leader;
 mod leases;
 mod liveness;
 mod metrics;
+mod prober;
 pub mod registration;
 pub mod repair;
+mod suspects;
 #[cfg(test)]
 mod tests;
 
@@ -99,6 +102,7 @@ struct Context {
     journal: Journal,
     /// Runs the reconciler.
     io_thread: IoThread,
+    prober: Arc<prober::Prober>,
 }
 
 /// What wakes the manager task.
@@ -128,6 +132,7 @@ pub async fn run(
         metrics,
         journal: env.journal.clone(),
         io_thread: env.io_threads.open("reconciler"),
+        prober: Arc::new(prober::Prober::new(env.net.clone())),
     };
     let (mut status, mut states) = (
         context.handle.subscribe_status(),
@@ -135,6 +140,10 @@ pub async fn run(
     );
     let mut jobs = FuturesUnordered::new();
     let probes = env.tasks();
+    if context.probes_workers() {
+        probes.spawn(context.clone().verify_addresses());
+    }
+    let mut workers = base::map::PersistentMap::new();
     let mut timer = Timer::default();
     let mut leader: Option<LeaderState> = None;
     let mut wake = Wake::StateChanged;
@@ -148,6 +157,10 @@ pub async fn run(
             leader = term.map(|term| LeaderState::new(context.clone(), term));
         }
         let cluster = Arc::clone(&states.borrow_and_update());
+        if !cluster.fleet.view.workers.is_shared(&workers) {
+            workers.clone_from(&cluster.fleet.view.workers);
+            context.prober.workers_changed.notify_one();
+        }
         if let Some(leader) = &mut leader {
             leader.on_state(cluster);
         }
@@ -169,6 +182,13 @@ pub async fn run(
                     probes.spawn(async move {
                         let is_reached = handle.probe(manager, &[]).await.is_ok();
                         (asked.answer)(Ok(Reply::Probed { is_reached }));
+                    });
+                }
+                (&Call::ProbeWorker { worker }, _) => {
+                    let context = context.clone();
+                    probes.spawn(async move {
+                        let evidence = context.probe(worker).await;
+                        (asked.answer)(evidence.into_reply());
                     });
                 }
                 (_, Some(leader)) => leader.on_call(asked),

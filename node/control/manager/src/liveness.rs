@@ -198,6 +198,16 @@ impl Liveness {
         self.by_time.first().map(|(at, _)| at.plus(bound))
     }
 
+    /// The same among the workers that have not expired at `now`, or may be heard from later.
+    pub(super) fn next_expiry_after(&self, now: Instant, bound: Duration) -> Instant {
+        let next = self.by_time.iter().find(|(at, _)| now.since(*at) < bound);
+        next.map_or(now, |(at, _)| now.min(*at)).plus(bound)
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.by_worker.len()
+    }
+
     /// Whether `count` more failures would be a mass failure: more than a third of at least three
     /// workers within one timeout.
     pub(super) fn is_mass_failure(&mut self, count: usize, now: Instant, bound: Duration) -> bool {

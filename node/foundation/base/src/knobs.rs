@@ -262,6 +262,8 @@ knobs! {
     reconcile_pause: Duration = Duration::from_millis(5), (1, 20);
     /// Pause of the manager after a failure.
     manager_retry: Duration = Duration::from_millis(500), (100, 1_000);
+    /// Time for which managers try to connect to a silent worker before it is marked unreachable.
+    worker_unreachable: Duration = Duration::from_millis(3_000), (2_000, 3_000);
     /// Time for which a leader waits for an append that carries the commit index to its followers,
     /// before it sends a separate message.
     commit_broadcast_delay: Duration = Duration::from_millis(1), (1, 20);

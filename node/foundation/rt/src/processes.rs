@@ -91,9 +91,9 @@ pub enum KillWith {
     None,
     /// When the program that started it has ended, for whatever reason.
     Program,
-    /// When that program has ended, or when the lease has expired ([`ProcessesDriver::lease`]),
-    /// even if the program hangs.
-    Lease,
+    /// When that program has ended, or `early_ms` before the lease expires
+    /// ([`ProcessesDriver::lease`]), even if the program hangs.
+    Lease { early_ms: u64 },
 }
 
 /// Resource limits; zero: unlimited. If the host cannot enforce them, the process runs without

@@ -28,8 +28,8 @@ pub struct NodeInfo {
     pub role: NodeRole,
     /// Id, unique among nodes of the same role.
     pub id: u64,
-    /// For a worker `ready`, `joining`, `shutting_down` or `down`; for a manager `leader`,
-    /// `follower`, `candidate`, `learner`, `unreachable` or `unreachable_learner`.
+    /// For a worker `ready`, `joining`, `shutting_down`, `unreachable` or `down`; for a manager
+    /// `leader`, `follower`, `candidate`, `learner`, `unreachable` or `unreachable_learner`.
     pub status: String,
     /// HTTP address, `host:port`.
     pub address: String,

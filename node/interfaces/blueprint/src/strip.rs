@@ -23,6 +23,7 @@ pub(crate) fn spec(full: &Spec) -> Spec {
         backup: backup(full, &volumes),
         volumes,
         lease: full.lease,
+        failover: full.failover,
         ports: full.ports.clone(),
         expose: full.expose.clone(),
         routes: full.routes.iter().map(route).collect(),

@@ -173,6 +173,7 @@ const BAD_EVENTS = [
   "task.lost",
   "task.rejected",
   "node.down",
+  "node.unreachable",
   "certificate.failed",
   "backup.failed",
   "service.rolled_back",

@@ -77,6 +77,17 @@ impl Fleet {
             Command::WorkerRegister(registration) => self.register_worker(registration, access, at),
             Command::WorkerReports { batch } => Ok(self.apply_reports(batch, at)),
             Command::WorkerStatus { term, changes } => Ok(self.set_status(*term, changes, at)),
+            Command::WorkerReachability {
+                term,
+                worker,
+                epoch,
+                is_reachable,
+            } => {
+                if *term == at.term {
+                    self.set_reachable(*worker, *epoch, *is_reachable, at);
+                }
+                Ok(CommandResult::Nothing)
+            }
             Command::WorkerDisk {
                 worker,
                 cannot_save,

@@ -113,6 +113,14 @@ pub enum Command {
         /// Worker, its epoch, its new status.
         changes: Vec<(WorkerId, Epoch, Status)>,
     },
+    /// Marks a ready worker unreachable, or clears the mark. Ignored if the worker has another
+    /// epoch or `term` is over.
+    WorkerReachability {
+        term: Term,
+        worker: WorkerId,
+        epoch: Epoch,
+        is_reachable: bool,
+    },
     /// Records whether a worker can write its state. Ignored if the worker is gone.
     WorkerDisk { worker: WorkerId, cannot_save: bool },
     /// Sets the availability and labels of a worker.
@@ -245,6 +253,7 @@ struct NewFields {
     stack: Option<String>,
     #[serde(default)]
     needs_new_id: bool,
+    is_reachable: Option<bool>,
     spec: Option<crate::spec_level::NewSpecFields>,
 }
 
@@ -254,6 +263,7 @@ enum HasNewFields {
     ServiceCreate,
     ServicePut,
     WorkerRegister,
+    WorkerReachability,
     VolumeCreate,
     SecretPut,
 }
@@ -276,6 +286,7 @@ impl Command {
                 | Command::WorkerReports { .. }
                 | Command::WorkerStatus { .. }
                 | Command::WorkerDisk { .. }
+                | Command::WorkerReachability { .. }
                 | Command::WorkerSet { .. }
                 | Command::WorkerRemove { .. }
                 | Command::RampVerdict { .. }
@@ -296,6 +307,10 @@ impl Command {
         match serde_json::from_slice(json) {
             Ok(
                 NewFields { stack: Some(_), .. }
+                | NewFields {
+                    is_reachable: Some(_),
+                    ..
+                }
                 | NewFields {
                     needs_new_id: true, ..
                 },

@@ -98,7 +98,15 @@ fn describe_task(fleet: &Fleet, service: &Service, task: &Task) -> String {
         let whose = if runs { "; previous attempt " } else { ": " };
         text += &format!("{whose}{why}");
     }
-    if task.is_lost() && task.is_single_writer() && !task.needs_lease {
+    let worker = task.worker.and_then(|id| fleet.view.workers.get(&id));
+    if !task.state.is_end() && worker.is_some_and(|worker| worker.unreachable_ms.is_some()) {
+        let fate = if task.is_lost() {
+            "so the task is presumed dead"
+        } else {
+            "but the task is kept until it is down"
+        };
+        text += &format!("; {node} is unreachable, {fate}");
+    } else if task.is_lost() && task.is_single_writer() && !task.needs_lease {
         text += &format!(
             "; {node} is down, but the task may still run there and holds its volume: \
              if that machine is certainly dead, use `seaworthy node rm --force {node}`"
@@ -107,6 +115,10 @@ fn describe_task(fleet: &Fleet, service: &Service, task: &Task) -> String {
         text += &format!("; {node} is down or cannot write to its disk, so the task is replaced");
     } else if task.is_lost() {
         text += &format!("; {node} is down, so the task is presumed dead");
+    }
+    let delay_ms = service.current.spec.failover.delay_ms;
+    if task.is_lost() && delay_ms > 0 {
+        text += &format!("; the failover delay is {} s", delay_ms.div_ceil(1_000));
     }
     if task.version != service.current.template_version && !task.state.is_end() {
         text += &format!(

@@ -7,6 +7,7 @@ use service::spec::PortMode;
 #[derive(Deserialize)]
 pub(crate) struct NewSpecFields {
     builtin: Option<IgnoredAny>,
+    failover: Option<IgnoredAny>,
     #[serde(default)]
     container: NewContainerFields,
     #[serde(default)]
@@ -44,6 +45,7 @@ struct NewPlacementFields {
 impl NewSpecFields {
     pub(crate) fn are_used(&self) -> bool {
         self.builtin.is_some()
+            || self.failover.is_some()
             || self.update.start_first_on_shutdown.is_some()
             || self.ports.iter().any(|port| port.mode == PortMode::Ipv4)
             || self.depends_on.is_some()

@@ -216,6 +216,7 @@ impl ClusterView {
             reservations: spec.resources.reservations,
             volumes: spec.volumes_of(slot),
             needs_lease: spec.lease,
+            lease_ms: spec.failover.lease_ms,
             ports: spec.machine_ports(),
             container_ports: spec.container_ports(),
             failures,

@@ -30,6 +30,8 @@ pub enum Reason {
     /// It came back, and its first report has not been applied yet.
     #[error("joining, its first report is still missing")]
     Joining,
+    #[error("unreachable")]
+    Unreachable,
     #[error("drained")]
     Drained,
     #[error("cannot write to its disk, which may be full")]
@@ -221,6 +223,7 @@ impl<'a> Requirements<'a> {
             (Status::Joining, _) => Err(Reason::Joining),
             (Status::Ready, Availability::Drain) => Err(Reason::Drained),
             (Status::Ready, _) if worker.shutdown_ms.is_some() => Err(Reason::ShuttingDown),
+            (Status::Ready, _) if worker.unreachable_ms.is_some() => Err(Reason::Unreachable),
             (Status::Ready, _) if worker.cannot_save => Err(Reason::CannotSave),
             (Status::Ready, Availability::Active) => self.matches_constraints(worker),
         }

@@ -17,7 +17,7 @@ pub(super) const CHECKED_CHANGES_MAX: usize = 16;
 /// Panics if a change of a round does not follow from `view`, for which it was decided.
 pub(super) fn check_round(view: &ClusterView, context: &LeaderContext, changes: &[Change]) {
     let mut filled = BTreeSet::new();
-    let status = |task: &Task| Some(view.workers.get(&task.worker?)?.status_for(task));
+    let status = |task: &Task| view.status_of(task);
     for change in changes.iter().take(CHECKED_CHANGES_MAX) {
         match (change, change.task().and_then(|id| view.tasks.get(&id))) {
             (
@@ -104,7 +104,7 @@ pub(super) fn check_assignment(view: &ClusterView, context: &LeaderContext, chan
     );
     assert_eq!(worker.epoch, *epoch);
     assert!(
-        !worker.cannot_save && worker.shutdown_ms.is_none(),
+        !worker.cannot_save && worker.shutdown_ms.is_none() && worker.unreachable_ms.is_none(),
         "a worker gets a task that it cannot begin"
     );
     let others = view.tasks.of_worker(worker.id);

@@ -122,6 +122,7 @@
 mod affinity;
 pub mod assignment_size;
 pub mod change;
+pub mod failover;
 pub mod filter;
 mod invariants;
 pub mod lookup;

@@ -53,6 +53,10 @@ pub struct Worker {
     /// registers again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shutdown_ms: Option<u64>,
+    /// When a majority of managers was found not to reach its machine, milliseconds. Only a ready
+    /// worker has this mark. It gets no tasks and no lease until its next heartbeat.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreachable_ms: Option<u64>,
     /// Resources for tasks. Zero: none.
     pub capacity: Amounts,
     /// Set by operators.
@@ -61,18 +65,6 @@ pub struct Worker {
     pub status: Status,
     /// Epoch of its registration.
     pub epoch: Epoch,
-}
-
-impl Worker {
-    /// Its status for one of its tasks. It is as good as down for a task that it cannot begin, and
-    /// that could run elsewhere.
-    pub fn status_for(&self, task: &Task) -> Status {
-        let is_free = task.volumes.is_empty() && !task.needs_lease;
-        if self.cannot_save && task.state == State::Assigned && is_free {
-            return Status::Down;
-        }
-        self.status
-    }
 }
 
 /// A removed worker. Volumes and events still refer to it.
@@ -136,7 +128,7 @@ pub struct Task {
     pub desired: Desired,
     /// State as reported by the worker.
     pub state: State,
-    /// When its worker was marked down, milliseconds. None: the task is not lost.
+    /// When it was given up with its worker, milliseconds. None: the task is not lost.
     pub lost_ms: Option<u64>,
     /// Milliseconds.
     pub created_ms: u64,
@@ -163,6 +155,9 @@ pub struct Task {
     /// Whether it runs only while its worker has a lease.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_lease: bool,
+    /// The length of that lease if its service shortens it, milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_ms: Option<u64>,
     /// Ports of the worker that only this task may use.
     pub ports: Vec<u16>,
     /// Ports of its container. They are ports of a worker that shares its network.
@@ -355,6 +350,8 @@ pub struct Leases {
     /// Expiry for workers that are not in the map, milliseconds: the beginning of the leader's term
     /// plus a lease with its drift.
     pub default_until_ms: u64,
+    /// The length of a worker's lease, milliseconds.
+    pub duration_ms: u64,
     /// Expiry of each worker's lease, milliseconds.
     pub until_ms: BTreeMap<WorkerId, u64>,
 }
@@ -481,7 +478,12 @@ impl Task {
     pub fn presumed_end_ms(&self, leases: &Leases) -> Option<u64> {
         match self.worker {
             _ if self.lost_ms.is_none() => None,
-            Some(worker) if self.needs_lease => Some(leases.remaining_ms(worker)),
+            Some(worker) if self.needs_lease => {
+                let early_ms = self
+                    .lease_ms
+                    .map_or(0, |ms| leases.duration_ms.saturating_sub(ms));
+                Some(leases.remaining_ms(worker).saturating_sub(early_ms))
+            }
             Some(_) if self.is_single_writer() => None,
             _ => Some(0),
         }

@@ -12,9 +12,7 @@
 
 use super::change::Change;
 use super::filter::Explainer;
-use super::model::{
-    ClusterView, LeaderContext, Preparation, PreparationKey, Service, Status, Task,
-};
+use super::model::{ClusterView, LeaderContext, Preparation, PreparationKey, Service, Task};
 use super::place::place_tasks;
 use super::reconcile::Round;
 use super::rollout::PULL_TIME_FACTOR;
@@ -85,7 +83,7 @@ impl<'a> Round<'a> {
             let worker = known.key.worker.and_then(|id| self.view.workers.get(&id));
             (known.key.version, known.key.slot) == (current, Some(slot.number))
                 && known.readiness == Readiness::Ready
-                && worker.is_some_and(|worker| worker.status != Status::Down)
+                && worker.is_some_and(|worker| !worker.is_gone())
         });
         let has_started = self
             .view

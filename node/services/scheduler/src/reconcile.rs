@@ -112,13 +112,8 @@ impl<'a> Round<'a> {
 
     fn check_task_worker(&mut self, task: &'a Task, slot: &[&'a Task]) {
         let id = task.id;
-        let Some(worker) = task.worker else { return };
-        match self
-            .view
-            .workers
-            .get(&worker)
-            .map(|worker| worker.status_for(task))
-        {
+        match self.view.status_of(task) {
+            None if task.worker.is_none() => {}
             None => {
                 let is_stop_requested = task.desired != Desired::Run;
                 let state = if is_stop_requested {
@@ -161,7 +156,12 @@ impl<'a> Round<'a> {
             .filter(|version| *version != task.version);
         let others = slot.iter().filter(|other| other.is_live());
         let mut others = others.filter(|other| Some(other.version) != on_trial);
-        if others.any(|other| other.is_available() || other.version != task.version) {
+        // A start-first update that began before the loss goes on, so the slot keeps serving.
+        let was_paired =
+            |other: &Task| task.state == State::Running && Some(other.created_ms) < task.lost_ms;
+        if others.any(|other| {
+            other.is_available() || other.version != task.version && !was_paired(other)
+        }) {
             self.set_desired(task, Desired::Stop);
         }
     }
@@ -273,7 +273,7 @@ impl<'a> Round<'a> {
 
     /// Whether the other tasks of `slot` allow a new one now.
     pub(super) fn is_open(&mut self, service: &Service, slot: &Slot<'_>) -> bool {
-        if self.is_absent(service, slot) {
+        if self.is_absent(service, slot) || self.awaits_return(service, slot) {
             return false;
         }
         match slot.availability(&service.current.spec, &self.context.leases) {

@@ -242,6 +242,7 @@ impl SimulatedCluster {
             machine.heard_ms = self.now_ms;
         } else if self.now_ms - machine.heard_ms >= DOWN_MS {
             worker.status = Status::Down;
+            worker.unreachable_ms = None;
         }
         if machine.connected && self.view.workers[&id].status == Status::Ready {
             self.deliver(id, &mut machine);
@@ -383,6 +384,7 @@ impl SimulatedCluster {
         let leases = Leases {
             now_ms: self.now_ms,
             default_until_ms: 0,
+            duration_ms: LEASE_MS,
             until_ms: self
                 .machines
                 .iter()
@@ -476,7 +478,7 @@ impl SimulatedCluster {
             let worker = task.worker.and_then(|worker| view.workers.get(&worker));
             worker.is_some_and(|worker| {
                 let drained = worker.availability == Availability::Drain;
-                worker.status != Status::Down && !(global && drained)
+                !worker.is_gone() && !(global && drained)
             })
         };
         let tasks = view.tasks.values().filter(|task| task.service == id);

@@ -43,6 +43,7 @@ impl Spec {
         self.check_update(&mut faults);
         self.check_placement(&mut faults);
         self.check_standby(&mut faults);
+        self.check_failover(&mut faults);
         self.check_volumes(&mut faults);
         self.check_secrets(&mut faults);
         self.check_ports(&mut faults);

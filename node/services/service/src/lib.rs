@@ -24,6 +24,7 @@ pub mod check;
 pub mod class;
 pub mod constraint;
 pub mod container;
+mod failover;
 pub mod graph;
 pub mod grouping;
 pub mod latency;

@@ -48,6 +48,7 @@ impl Spec {
         if self.builtin.is_none()
             && !self.update.start_first_on_shutdown
             && self.ipv4_ports().is_empty()
+            && crate::is_default(&self.failover)
             && self.depends_on.is_empty()
             && self.placement.peer_group.is_none()
             && crate::is_default(&self.placement.upcoming)

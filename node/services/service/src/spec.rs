@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 pub use crate::container::Container;
+pub use crate::failover::{Failover, LEASE_MS_MIN};
 pub use crate::mount::{Mount, VolumeBackup, check_size_limit, volume_groups, volume_slot};
 pub use crate::ports::{Port, PortMode, Protocol};
 pub use crate::resilience::{Outliers, Retry, Shed, Timeouts};
@@ -104,6 +105,9 @@ pub struct Spec {
     /// from the managers: they stop with the worker's process, and within 30 s without managers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lease: bool,
+    /// When the tasks of a lost machine are replaced.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub failover: Failover,
     /// Secrets, available to tasks as files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
@@ -524,6 +528,7 @@ impl Spec {
             volumes: Vec::new(),
             backup: None,
             lease: false,
+            failover: Failover::default(),
             secrets: Vec::new(),
             ports: Vec::new(),
             expose: Vec::new(),
@@ -596,6 +601,10 @@ impl Spec {
             },
             backup: None,
             standby: Standby::default(),
+            failover: Failover {
+                delay_ms: 0,
+                ..spec.failover
+            },
             ..spec.clone()
         };
         run(self) != run(other)

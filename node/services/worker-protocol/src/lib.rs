@@ -41,6 +41,9 @@ pub enum Call {
     /// Sent by the leader: asks another manager whether it reaches this one. Answered by
     /// [`Reply::Probed`].
     Probe { manager: NodeId },
+    /// Sent by the leader: asks another manager to connect to the machine of a silent worker for
+    /// some seconds. Answered by [`Reply::Probed`], or by an error if that manager cannot tell.
+    ProbeWorker { worker: WorkerId },
     /// Sent by the API of any manager: asks the leader how long each ready worker has been silent.
     /// Answered by [`Reply::LastContacts`].
     LastContacts,
@@ -203,7 +206,7 @@ pub enum Reply {
         /// Worker and time since its last call, milliseconds. Workers without a call are missing.
         ago_ms: Vec<(WorkerId, u64)>,
     },
-    /// Whether this manager reaches another one.
+    /// Whether this manager reaches another one, or the machine of a worker.
     Probed { is_reached: bool },
     /// How long workers have been silent.
     LastContacts {
@@ -236,6 +239,9 @@ pub struct EndpointsAnswer {
     /// The hosts of all workers, which may connect to containers. None: unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workers: Option<BTreeMap<WorkerId, String>>,
+    /// The workers that are unreachable or down. None: unchanged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreachable: Option<BTreeSet<WorkerId>>,
 }
 
 /// The published ports of a service, and its healthy tasks.

@@ -1,4 +1,5 @@
-//! Marks expired workers down. If many expire at once, other managers are asked first.
+//! Marks silent workers unreachable, and expired ones down. If many expire at once, other managers
+//! are asked first.
 
 use super::LeaderState;
 use crate::jobs::{self, Job};
@@ -11,7 +12,50 @@ use std::collections::BTreeSet;
 /// as suspects.
 const SUSPECT_DIVISOR: u32 = 2;
 
+/// Late workers are checked at most this often per heartbeat interval: there may be thousands.
+const CHECKS_PER_HEARTBEAT: u32 = 10;
+
 impl LeaderState {
+    /// Probes the machines of workers whose heartbeats are late, and marks those that are silent.
+    pub(super) fn check_suspects(&mut self, now: Instant) {
+        let interval = self.context.knobs.worker_heartbeat_interval();
+        let bound = interval * 3 / 2;
+        self.suspects.add(self.liveness.expired(now, bound), now);
+        let actions = self
+            .suspects
+            .step(&self.cluster.fleet.view, self.liveness.count(), now);
+        for worker in actions.probe {
+            let job = jobs::probe(self.context.clone(), self.term, worker, now);
+            self.new_jobs.push(job);
+        }
+        for (worker, epoch) in actions.mark {
+            self.record_reachability(worker, epoch, false);
+        }
+        let late = self.liveness.next_expiry_after(now, bound);
+        let next = actions.next_probe.map_or(late, |at| at.min(late));
+        self.next_suspects_check = next.max(now.plus(interval / CHECKS_PER_HEARTBEAT));
+    }
+
+    pub(super) fn suspects_due(&self) -> Option<Instant> {
+        let is_active =
+            self.liveness.count() > 0 && self.context.probes_workers() && self.has_level_0_2();
+        is_active.then_some(self.next_suspects_check)
+    }
+
+    /// If this fails, the next probe or heartbeat repeats it.
+    pub(super) fn record_reachability(
+        &mut self,
+        worker: WorkerId,
+        epoch: Epoch,
+        is_reachable: bool,
+    ) {
+        if self.recording_reachability.insert(worker) {
+            let context = self.context.clone();
+            let job = jobs::record_reachability(context, self.term, worker, epoch, is_reachable);
+            self.new_jobs.push(job);
+        }
+    }
+
     /// Marks expired workers down. If many expire at once, first checks that this leader is not
     /// partitioned.
     pub(super) fn check_liveness(&mut self, now: Instant) -> Option<Job> {

@@ -50,6 +50,9 @@ impl LeaderState {
             "time stamps go back"
         );
         self.planned_at = now;
+        self.planned_without = self
+            .leases
+            .shortened_and_expired(&self.cluster.fleet.view, now);
         self.in_flight.planning = true;
         let reconciler = std::mem::take(&mut self.reconciler);
         let cluster = Arc::clone(&self.cluster);

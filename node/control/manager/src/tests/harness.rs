@@ -239,7 +239,7 @@ pub(super) fn register_call(name: &str, worker: u64, epoch: u64) -> Call {
         signing_request: None,
         machine: MachineInfo {
             name: name.to_owned(),
-            address: format!("{name}.invalid:8200"),
+            address: "127.0.0.1:1".to_owned(),
             platform: "linux/amd64".to_owned(),
             capacity: Amounts {
                 cpu_milli: 4_000,

@@ -16,9 +16,11 @@ pub const ACCESS_MAX: usize = 1_000;
 const ACCESS_PREFIX: &str = "access.";
 
 /// Events that report what the cluster does by itself: whole kinds, or their beginnings.
-const NOT_AUDITED: [&str; 14] = [
+const NOT_AUDITED: [&str; 16] = [
     "task.",
     "node.down",
+    "node.unreachable",
+    "node.reachable",
     "node.ready",
     "node.restarted",
     "node.shutdown",

@@ -235,7 +235,7 @@ impl Inner {
             find_program(program, command)?;
         }
         let page = match command.kill_with {
-            KillWith::Lease => Some(self.page()?),
+            KillWith::Lease { .. } => Some(self.page()?),
             KillWith::None | KillWith::Program => None,
         };
         let cgroup = self.create_cgroup(command);
@@ -264,7 +264,7 @@ impl Inner {
         let cgroups = cgroup.zip(groups.as_deref());
         let cgroups =
             cgroups.map(|(cgroup, groups)| (cgroup.tracker().to_owned(), groups.guards()));
-        let guard = watchdog::start(&command.cleanup, page, cgroups)?;
+        let guard = watchdog::start(command, page, cgroups)?;
         let group = i32::try_from(guard.id()).map_err(io::Error::other);
         match group.and_then(|group| self.spawn(command, group, page, cgroup)) {
             Ok(process) => {
@@ -298,7 +298,7 @@ impl Inner {
             argv = with_odd_variables(&command.env, argv);
         }
         if page.is_some() {
-            argv = watchdog::with_gate(&argv);
+            argv = watchdog::with_gate(command, &argv);
         }
         if !command.mark.is_empty() {
             argv = self.entered(cgroup.filter(|_| !has_keeper), argv);

@@ -30,6 +30,7 @@
 )]
 
 use crate::clock::Instant;
+use crate::processes::{Command, KillWith};
 use crate::real::processes::signal_group;
 use rustix::fs::MemfdFlags;
 use std::fs::{self, File};
@@ -46,7 +47,7 @@ use std::time::Duration;
 const LEFT: &str = r#"
 left() { left=0; tries=0
 while read -r end again _ <"$page" && read -r up _ </proc/uptime; do
-  if [ "$end" = "$again" ]; then part=${up#*.}; left=$((end - ${up%.*} * 100 - ${part#0})); return; fi
+  if [ "$end" = "$again" ]; then part=${up#*.}; left=$((end - early - ${up%.*} * 100 - ${part#0})); return; fi
   tries=$((tries+1)); [ $tries -lt 1000 ] || return
 done; }
 "#;
@@ -132,20 +133,29 @@ pub(super) fn boot_time() -> Duration {
     Duration::try_from(now).unwrap_or_default()
 }
 
-/// Starts a watchdog, and waits until it is ready. `last_words` is the cleanup command of the task.
+/// [`LEFT`] for the lease of `command`. A shell variable could change the task's environment.
+fn left_function(command: &Command) -> String {
+    let early_ms = match command.kill_with {
+        KillWith::Lease { early_ms } => early_ms,
+        KillWith::None | KillWith::Program => 0,
+    };
+    LEFT.replace("early", &early_ms.div_ceil(10).to_string())
+}
+
+/// Starts a watchdog for `command`, and waits until it is ready.
 /// With a page it also watches the lease. `groups` are the cgroups of the task and of the
 /// watchdogs.
 pub(super) fn start(
-    last_words: &[String],
+    command: &Command,
     page: Option<&LeasePage>,
     groups: Option<(PathBuf, PathBuf)>,
 ) -> io::Result<Child> {
     let mut guard = std::process::Command::new("/bin/sh");
     let tie = if page.is_some() { "lease" } else { "program" };
     let (cgroup, own) = groups.unwrap_or_default();
-    guard.args(["-c", &format!("{LEFT}{WATCHDOG}"), "guard", tie]);
+    guard.args(["-c", &(left_function(command) + WATCHDOG), "guard", tie]);
     guard.args([cgroup, own]);
-    guard.args(last_words);
+    guard.args(&command.cleanup);
     guard
         .env_clear()
         .env("PATH", WATCHDOG_PATH)
@@ -174,8 +184,8 @@ pub(super) fn start(
 }
 
 /// Puts the gate in front of the command `argv`, for a process whose stdin is a page.
-pub(super) fn with_gate(argv: &[String]) -> Vec<String> {
-    let shell = ["/bin/sh", "-c", &format!("{LEFT}{GATE}"), "gate"].map(str::to_owned);
+pub(super) fn with_gate(command: &Command, argv: &[String]) -> Vec<String> {
+    let shell = ["/bin/sh", "-c", &(left_function(command) + GATE), "gate"].map(str::to_owned);
     shell.into_iter().chain(argv.iter().cloned()).collect()
 }
 

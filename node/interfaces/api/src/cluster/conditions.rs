@@ -381,6 +381,9 @@ fn of_all_but_task_counts(
             let since_ms = details.map_or(0, |details| details.changed_ms);
             let seconds = api.handle.log_time_ms().saturating_sub(since_ms) / 1_000;
             (Kind::WorkerDown, format!("is down, for {}", rough(seconds)))
+        } else if worker.unreachable_ms.is_some() {
+            let state = "is not responding, and its machine is unreachable";
+            (Kind::WorkerSilent, state.to_owned())
         } else if let Some(silence) = silent.get(&worker.id) {
             let state = format!("is not responding, for {}", rough(silence.as_secs()));
             (Kind::WorkerSilent, state)

@@ -156,6 +156,7 @@ pub(crate) fn worker_info(fleet: &Fleet, worker: &Worker) -> NodeInfo {
     let status = match worker.status {
         Status::Joining => "joining",
         Status::Ready if worker.shutdown_ms.is_some() => "shutting_down",
+        Status::Ready if worker.unreachable_ms.is_some() => "unreachable",
         Status::Ready => "ready",
         Status::Down => "down",
     };

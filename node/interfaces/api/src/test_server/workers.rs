@@ -27,7 +27,9 @@ pub(super) fn worker_reply(call: &worker_protocol::Call) -> worker_protocol::Rep
             incarnation: reports.incarnation,
             number: reports.reports.last().map_or(0, |report| report.number),
         },
-        worker_protocol::Call::Probe { .. } => worker_protocol::Reply::Probed { is_reached: true },
+        worker_protocol::Call::Probe { .. } | worker_protocol::Call::ProbeWorker { .. } => {
+            worker_protocol::Reply::Probed { is_reached: true }
+        }
         worker_protocol::Call::LastContacts => worker_protocol::Reply::LastContacts {
             workers: vec![worker_protocol::LastContact {
                 worker: WorkerId(1),

@@ -349,7 +349,12 @@ fn count_workers(nodes: &[NodeInfo]) -> String {
     let count = |is: fn(&NodeInfo) -> bool| nodes.iter().filter(|node| is(node)).count();
     let ready = count(|node| node.worker.is_some() && node.status == "ready");
     let mut text = format!("{ready} ready");
-    for (count, word) in [(count(is_down), "down"), (count(is_drained), "drained")] {
+    let unreachable = count(|node| node.worker.is_some() && node.status == "unreachable");
+    for (count, word) in [
+        (unreachable, "unreachable"),
+        (count(is_down), "down"),
+        (count(is_drained), "drained"),
+    ] {
         if count > 0 {
             text += &format!(", {count} {word}");
         }

@@ -67,6 +67,12 @@ pub struct SpecFlags {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", help_heading = PLACEMENT_HEADING)]
     pub lease: Option<bool>,
+    /// Use a lease of this length, from 10s to 30s. A shorter one speeds up a failover
+    #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = PLACEMENT_HEADING)]
+    pub lease_duration: Option<u64>,
+    /// Wait this long for a lost task to return before it is replaced
+    #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = PLACEMENT_HEADING)]
+    pub failover_delay: Option<u64>,
     /// Mount a volume for one task at a time or, with :shared, for all tasks of its worker. Without
     /// an image, the task finds it at the path in SEAWORTHY_VOLUME_NAME instead. Other options:
     /// ro, and per-replica for a volume NAME-SLOT for each replica
@@ -224,7 +230,12 @@ fn apply_placement(flags: &SpecFlags, spec: &mut Spec) {
     replace(&mut spec.routes, &flags.route);
     replace(&mut spec.upstreams, &flags.upstream);
     spec.cluster_dns = flags.cluster_dns.unwrap_or(spec.cluster_dns);
-    spec.lease = flags.lease.unwrap_or(spec.lease);
+    spec.lease = flags
+        .lease
+        .unwrap_or(spec.lease || flags.lease_duration.is_some());
+    let kept_ms = spec.failover.lease_ms.filter(|_| spec.lease);
+    spec.failover.lease_ms = flags.lease_duration.or(kept_ms);
+    set(&mut spec.failover.delay_ms, flags.failover_delay);
     replace(&mut spec.ports, &flags.publish);
     replace(&mut spec.volumes, &flags.volume);
     if !flags.volume.is_empty() || !flags.container.bind.is_empty() {

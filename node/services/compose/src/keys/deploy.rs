@@ -129,6 +129,20 @@ fn restart(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
     }
 }
 
+/// Reads `x-failover`.
+pub(super) fn failover(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
+    for (key, node, path) in report.fields(path, node) {
+        match key.name.as_str() {
+            "delay" => spec.failover.delay_ms = report.parsed(&path, node, time_ms).unwrap_or(0),
+            "lease" => {
+                spec.lease = true;
+                spec.failover.lease_ms = report.parsed(&path, node, time_ms);
+            }
+            _ => report.unknown(key, &path),
+        }
+    }
+}
+
 fn placement(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
     let to = &mut spec.placement;
     for (key, node, path) in report.fields(path, node) {

@@ -212,6 +212,7 @@ impl ServiceReader<'_, '_> {
             "x-peer-group" => spec.placement.peer_group = Some(report.text(&path, node)),
             "x-backup" => spec.backup = volumes::backup(&path, node, report),
             "storage_opt" => spec.container.storage_bytes = volumes::size(&path, node, report),
+            "x-failover" => deploy::failover(&path, node, spec, report),
             "x-schedule" => spec.schedule = Some(report.text(&path, node)),
             "labels" => spec.labels.extend(value::pairs(&path, node, report)),
             "working_dir" => spec.working_dir = Some(report.text(&path, node)),

@@ -264,8 +264,7 @@ impl Fleet {
 
     /// Status of a task's worker. None if the task has no worker or the worker was removed.
     fn status_of(&self, id: TaskId) -> Option<Status> {
-        let task = self.view.tasks.get(&id)?;
-        Some(self.view.workers.get(&task.worker?)?.status_for(task))
+        self.view.status_of(self.view.tasks.get(&id)?)
     }
 
     fn mark_lost(&mut self, change: &Change, id: TaskId, at: EntryContext) {
@@ -283,6 +282,9 @@ impl Fleet {
         self.mark_dirty(Key::Task(id));
         let place = self.view.worker_name(worker);
         let message = match self.view.workers.get(&worker) {
+            Some(there) if there.unreachable_ms.is_some() => {
+                format!("lost: worker {place} is unreachable")
+            }
             Some(there) if there.cannot_save => {
                 format!("lost: worker {place} cannot write to its disk")
             }

@@ -98,7 +98,9 @@ impl Fleet {
             self.apply_report(id, task, seen, at);
         }
         self.end_missing(id, registration, at);
-        if !was_ready || has_booted {
+        let was_unreachable = self.set_reachable(id, epoch, true, at);
+        // A link that flaps must not move tasks back and forth.
+        if !was_ready || has_booted || was_unreachable && worker_state.process_restarted {
             self.rebalance_on_join(&registration.machine.name, at);
         }
         Ok(CommandResult::WorkerRegistered { worker: id, epoch })

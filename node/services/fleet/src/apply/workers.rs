@@ -53,6 +53,32 @@ impl Fleet {
         CommandResult::Nothing
     }
 
+    /// Returns whether the mark has changed.
+    pub(super) fn set_reachable(
+        &mut self,
+        id: WorkerId,
+        epoch: Epoch,
+        is_reachable: bool,
+        at: EntryContext,
+    ) -> bool {
+        let changes = self.view.workers.get(&id).is_some_and(|worker| {
+            (worker.status, worker.epoch) == (Status::Ready, epoch)
+                && worker.unreachable_ms.is_some() == is_reachable
+        });
+        if changes && let Some(worker) = self.view.workers.get_mut(&id) {
+            worker.unreachable_ms = (!is_reachable).then_some(at.time_ms);
+            let (kind, state) = if is_reachable {
+                ("node.reachable", "reachable again")
+            } else {
+                ("node.unreachable", "unreachable for a majority of managers")
+            };
+            let message = format!("worker {} is {state}", worker.name);
+            self.mark_dirty(Key::Worker(id));
+            self.emit(kind, id, message, at);
+        }
+        changes
+    }
+
     pub(super) fn apply_reports(
         &mut self,
         batch: &[WorkerReports],
@@ -177,6 +203,7 @@ impl Fleet {
                 continue;
             }
             worker.status = Status::Down;
+            worker.unreachable_ms = None;
             let message = format!("worker {} marked down: no heartbeats", worker.name);
             if let Some(details) = self.worker_details.get_mut(&id) {
                 details.changed_ms = at.time_ms;

@@ -483,7 +483,9 @@ impl Worker {
             let until_ms = if !task.may_have_process() && self.is_in_use(task, &held) {
                 0
             } else if task.assignment().spec.lease {
-                self.lease.until_ms()
+                let failover = task.assignment().spec.failover;
+                let early_ms = failover.lease_early_ms(self.timing.lease_ms);
+                self.lease.until_ms().saturating_sub(early_ms)
             } else {
                 NO_LEASE_NEEDED
             };

@@ -65,7 +65,12 @@ impl ManagerClient {
             .with(&CLUSTER, registered.cluster)
             .with(&ENDPOINTS_INDEX, after)
             .with(&WAIT_MS, millis(wait));
-        self.send_request(polls, call, wait + self.knobs.worker_call_timeout)
-            .await
+        self.long_poll(
+            polls,
+            registered,
+            call,
+            wait + self.knobs.worker_call_timeout,
+        )
+        .await
     }
 }

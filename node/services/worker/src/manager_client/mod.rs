@@ -27,6 +27,7 @@ pub(crate) mod pulls;
 pub(crate) mod security;
 
 mod endpoints;
+mod long_poll;
 
 use crate::core::types::{Heartbeat, Input};
 use crate::disk::Disk;
@@ -105,6 +106,8 @@ struct Registered {
     incarnation: Incarnation,
     /// Newest version of the assignments that a heartbeat response has named.
     announced: watch::Sender<u64>,
+    /// The turn of the manager that last responded to a heartbeat or report.
+    working_turn: watch::Sender<u64>,
 }
 
 impl Registered {
@@ -327,6 +330,7 @@ impl ManagerClient {
             assignments_version,
             incarnation,
             announced: watch::Sender::new(0),
+            working_turn: watch::Sender::new(calls.turn),
         })
     }
 
@@ -348,6 +352,7 @@ impl ManagerClient {
             match failure {
                 Ok(()) => {
                     last_response = self.clock.now();
+                    registered.on_response(calls.turn);
                     calls.attempts.reset();
                 }
                 Err(Failure::TryNext(reason) | Failure::Busy(reason)) => {
@@ -575,7 +580,7 @@ impl ManagerClient {
             .with(&ASSIGNMENTS_VERSION, assignments_version)
             .with(&WAIT_MS, millis(self.knobs.worker_poll_wait));
         let limit = self.knobs.worker_poll_wait + self.knobs.worker_call_timeout;
-        self.send_request(polls, call, limit).await
+        self.long_poll(polls, registered, call, limit).await
     }
 
     async fn call<O>(

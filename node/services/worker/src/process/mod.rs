@@ -69,6 +69,8 @@ pub struct ProcessExecutor {
     secret_files: SecretDir,
     /// What terminates a task that needs no lease.
     kill_with: KillWith,
+    /// Length of the worker's lease.
+    lease_ms: u64,
     /// Length at which a log is rotated, bytes.
     pub(crate) log_bytes: u64,
     /// Number of older parts that are kept of each log.
@@ -92,6 +94,7 @@ impl ProcessExecutor {
             removals: env.io_threads.open("removals"),
             secret_files: SecretDir::new(Path::new(secret_files::BASE), &dir),
             kill_with: KillWith::None,
+            lease_ms: crate::task::types::millis(knobs.worker_lease),
             dir,
             log_bytes: knobs.task_log_bytes,
             logs_kept: knobs.task_logs_kept,
@@ -117,7 +120,8 @@ impl ProcessExecutor {
     /// What terminates a task's process.
     pub(crate) fn kill_with(&self, assignment: &Assignment) -> KillWith {
         if assignment.spec.lease {
-            KillWith::Lease
+            let early_ms = assignment.spec.failover.lease_early_ms(self.lease_ms);
+            KillWith::Lease { early_ms }
         } else {
             self.kill_with
         }

@@ -375,7 +375,10 @@ impl Task {
 
     /// When the task must begin to stop because its permit ends.
     pub(crate) fn lease_stop_ms(&self, timing: &Timing) -> u64 {
-        let grace_ms = self.assignment.spec.stop_grace_ms;
+        let spec = &self.assignment.spec;
+        // Most of a short lease must remain for outlasting an election.
+        let share_ms = spec.failover.lease_ms.map_or(u64::MAX, |ms| ms / 6);
+        let grace_ms = spec.stop_grace_ms.min(share_ms);
         match self.lease_kill_ms(timing) {
             NO_LEASE_NEEDED => NO_LEASE_NEEDED,
             dead_ms => dead_ms.saturating_sub(grace_ms.min(timing.lease_grace_max_ms)),

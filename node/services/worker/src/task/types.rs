@@ -14,6 +14,8 @@ use worker_protocol::report::{Exit, Observation};
 pub struct Timing {
     /// Interval between two heartbeats, unless the leader asks for a shorter one.
     pub heartbeat_ms: u64,
+    /// Length of the lease that managers grant.
+    pub lease_ms: u64,
     /// Time between the kill of the last process that needs a lease and the end of that lease.
     pub lease_margin_ms: u64,
     /// Longest grace period of a task that stops because its lease expires.
@@ -30,6 +32,7 @@ impl Timing {
     pub fn of(knobs: &Knobs) -> Self {
         Timing {
             heartbeat_ms: millis(knobs.worker_heartbeat),
+            lease_ms: millis(knobs.worker_lease),
             lease_margin_ms: millis(knobs.worker_lease_margin),
             lease_grace_max_ms: millis(knobs.worker_lease_grace_max),
             probe_ms: millis(knobs.worker_probe),

@@ -141,7 +141,10 @@ impl Script {
                     number,
                 })
             }
-            Call::LastSeen { .. } | Call::Probe { .. } | Call::LastContacts => None,
+            Call::LastSeen { .. }
+            | Call::Probe { .. }
+            | Call::ProbeWorker { .. }
+            | Call::LastContacts => None,
         }
     }
 }

@@ -374,6 +374,7 @@ mod tests {
             }],
             services: vec![ServiceId(1)],
             workers: None,
+            unreachable: None,
         }
     }
 

@@ -228,6 +228,7 @@ mod tests {
             }],
             services: vec![ServiceId(1)],
             workers: None,
+            unreachable: None,
         };
         let mut catalog = Catalog::default();
         catalog.begin(CLUSTER, OWN);
