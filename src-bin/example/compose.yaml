@@ -12,6 +12,7 @@ name: shop
 # In place of an image: a tiny web server in Perl, which every Debian and Ubuntu has.
 x-server: &server
   x-process: true
+  x-state: none  # so that several replicas are safe
   restart: always
   command:
     - perl

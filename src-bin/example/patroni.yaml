@@ -17,6 +17,7 @@ services:
       PATRONI_POSTGRESQL_CONNECT_ADDRESS: '{{.Service.Name}}-{{.Task.Slot}}:5432'
     configs: [{source: patroni, target: /patroni.yml}]
     volumes: ['data:/data']
+    x-state: replicated
     x-aliases:
       primary: GET :8008/primary
       replica: GET :8008/replica

@@ -21,11 +21,12 @@ const LEVELS: [&[&str]; 7] = [
 const BELOW_THEIR_CALLERS: [&str; 2] = ["api-types", "client"];
 
 /// Crates without a clock, a socket or a task: they must not wait for `rt` in a build.
-const PURE: [&str; 18] = [
+const PURE: [&str; 19] = [
     "cluster-types",
     "compose",
     "worker-protocol",
     "access",
+    "advice",
     "api-types",
     "base",
     "blueprint",

@@ -153,6 +153,7 @@ impl Run<'_> {
             if spec["replicas"].is_null() {
                 spec["replicas"] = json!(self.rng.random_range(1..=3));
             }
+            spec["labels"] = json!({ "seaworthy.state": "none" });
             spec["command"] = json!(["sim", "ok"]);
             spec["update"]["monitor_ms"] = json!(100);
             let spec = serde_json::from_value(spec).expect("the specification is valid");

@@ -5,7 +5,8 @@
 //!
 //! Reading order: [`Input`], here; `machines`, which nodes fail together; [`forecast`], the
 //! scheduler with ideal workers; [`predict()`], the answer to one question, with `majorities` and
-//! `callers`; [`risks()`], the list, with its advice in `service_risks` and `majority_risks`.
+//! `callers`; [`risks()`], the list, with `service_risks` and `majority_risks`, which verify the
+//! remedies of the crate `advice`.
 //!
 //! Not here: how long anything takes. The simulator measures that. `docs/operate/what-if.md` has
 //! the assumptions, and the scenario `short-what-if` compares predictions with what follows.

@@ -4,6 +4,7 @@ use crate::machines::{Machine, Machines};
 use crate::majorities::{WITHOUT_MANAGERS, WITHOUT_OFFSETS, majority, partitions};
 use crate::risks::{Causes, is_safe, risk};
 use crate::{Input, words};
+use advice::Remedy;
 use api_types::what_if::Risk;
 use base::types::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,16 +50,10 @@ impl<'a> Groups<'a> {
                 "Make {} the voters: no two of them fail together.",
                 words::all(apart.iter().map(|id| input.name_of(*id)))
             )
-        } else if input.managers.len() < ENOUGH {
-            format!(
-                "{} `seaworthy cluster invite` prints the command for a new machine.",
-                self.growth_advice(apart.len(), "manager")
-            )
         } else {
-            format!(
-                "{} Then ask again, to learn which should vote.",
-                self.growth_advice(apart.len(), "manager")
-            )
+            let has_zones = self.machines.has_zones;
+            let advice = Remedy::Managers { has_zones }.advice("", &[]);
+            advice.paragraph_with_commands(false) + " Then ask again."
         };
         Some(risk)
     }
@@ -96,9 +91,7 @@ impl<'a> Groups<'a> {
                     && copy.check_assign(name, &plan).is_ok()
                 {
                     complete_moves(&mut copy, plan);
-                    risk.advice = "Give it three replicas.".to_owned();
-                    risk.commands
-                        .push(format!("seaworthy topic set {name} --replicas {ENOUGH}"));
+                    advise(&mut risk, &Remedy::TopicReplicas);
                 }
                 if !self.are_safe(&copy, groups) {
                     unsolved.push((risks.len(), groups));
@@ -115,8 +108,7 @@ impl<'a> Groups<'a> {
         for (at, groups) in unsolved {
             let risk = &mut risks[at];
             if obstacle.is_none() && self.are_safe(&copy, groups) {
-                risk.advice = "Spread three replicas over the zones.".to_owned();
-                risk.commands.push("seaworthy broker rebalance".to_owned());
+                advise(risk, &Remedy::TopicRebalance);
                 continue;
             }
             let other = "Each partition needs three replicas that do not fail together. See whether `seaworthy broker ls` shows full or missing brokers.";
@@ -193,14 +185,14 @@ impl<'a> Groups<'a> {
         )
     }
 
-    fn growth_advice(&self, apart: usize, noun: &str) -> String {
+    fn growth_advice(&self, apart: usize) -> String {
         let (place, more) = (
             if self.machines.has_zones {
                 "zones"
             } else {
                 "machines"
             },
-            words::count(ENOUGH - apart, noun),
+            words::count(ENOUGH - apart, "broker"),
         );
         format!("Add {more}, so that three {place} have one.")
     }
@@ -215,7 +207,7 @@ impl<'a> Groups<'a> {
         if apart < ENOUGH {
             return Some(format!(
                 "{} A broker is a manager that serves Kafka clients. Then ask again.",
-                self.growth_advice(apart, "broker")
+                self.growth_advice(apart)
             ));
         }
         let unaware = brokers.iter().filter_map(|(id, broker)| {
@@ -229,6 +221,13 @@ impl<'a> Groups<'a> {
         )?;
         Some(advice + " Then ask again.")
     }
+}
+
+fn advise(topic: &mut Risk, remedy: &Remedy) {
+    let name = topic.name.trim_start_matches("topic/");
+    let advice = remedy.advice(name, &[name.to_owned()]);
+    topic.advice = advice.paragraph(false);
+    topic.commands.extend(advice.commands);
 }
 
 fn complete_moves(streams: &mut Streams, plan: Assignments) {

@@ -2,18 +2,17 @@
 
 use crate::callers::Callers;
 use crate::forecast::{Forecast, HORIZON_MS, Work, is_job, is_out, pending, running};
-use crate::machines::{Domain, Machines, ZONE};
+use crate::machines::{Domain, Machines};
 use crate::majorities::majority;
 use crate::risks::{Causes, is_safe, risk};
 use crate::{Input, words};
+use advice::{Advice, Placement, Remedy, Zones};
 use api_types::what_if::{Risk, RisksAnswer};
 use base::types::ServiceId;
 use scheduler::filter::Requirements;
 use scheduler::model::{Service, Status};
 use scheduler::usage::ClusterUsage;
 use scheduler::{ClusterView, Explainer, Reason};
-use service::constraint::Constraint;
-use service::spec::Mode;
 use service::{Spec, State};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,12 +57,22 @@ pub(crate) fn add<'a>(
             exposed.push(service);
         } else if runs && ends_with_managers(service.id) {
             leased.push(service);
+        } else if runs {
+            answer.risks.extend(split_risk(machines, view, service));
         }
     }
     let outcomes = try_domains(&mut answer.notes, input, machines, &settled);
     let (trial, callers) = (
         Trial::run(machines, &settled, &exposed),
         Callers::new(input),
+    );
+    let moves = Remedy::for_scattered_volumes(
+        services().map(|service| &*service.current.spec),
+        |name| {
+            let worker = view.volumes.get(name)?.worker?;
+            Some(view.workers.get(&worker)?.name.clone())
+        },
+        |mount| mount.worker_path.is_some(),
     );
     for service in exposed.into_iter().chain(leased) {
         let (id, name) = (service.id, &service.current.spec.name);
@@ -86,8 +95,36 @@ pub(crate) fn add<'a>(
         } else {
             (risk.advice, risk.commands) = trial.advice(service);
         }
+        if let Some(remedy) = moves.get(name) {
+            risk.advice = format!(
+                "{} {}",
+                unverified(remedy, &service.current.spec),
+                risk.advice
+            );
+        }
         answer.risks.push(risk);
     }
+}
+
+/// Replicas with separate data keep responding, but each machine has the only copy of a part.
+fn split_risk(machines: &Machines<'_>, view: &ClusterView, service: &Service) -> Option<Risk> {
+    let spec = &service.current.spec;
+    advice::State::of(spec).is_split(spec).then(|| {
+        let hosts = running(view, service.id).filter_map(|task| machines.of_worker(task.worker?));
+        let causes = Some(
+            hosts
+                .flat_map(|machine| machines.domains_of(machine))
+                .collect(),
+        );
+        Risk {
+            advice: unverified(&Remedy::SeparateData, spec),
+            ..risk(
+                format!("service/{}", spec.name),
+                &causes,
+                "a part of its data is unavailable.",
+            )
+        }
+    })
 }
 
 /// The risk of a service that is out, or exposed while tasks fail. Ideal workers would hide both.
@@ -210,10 +247,11 @@ fn effect<'a>(causes: &Causes<'a>, recovers: impl Fn(Domain<'a>) -> Option<bool>
     }
 }
 
-/// The cluster after all exposed services have got a second task and a better spread. They are
+/// The cluster after all exposed services have got the placement that is advised. They are
 /// changed together, so that no two count on the same room.
 struct Trial<'a> {
     machines: &'a Machines<'a>,
+    zones: Zones,
     after: Forecast,
     usage: ClusterUsage,
     is_complete: bool,
@@ -222,35 +260,25 @@ struct Trial<'a> {
 impl<'a> Trial<'a> {
     fn run(machines: &'a Machines<'a>, settled: &Forecast, exposed: &[&Service]) -> Self {
         let (mut after, mut work) = (settled.clone(), Work::default());
-        let exposed = Vec::from_iter(
-            exposed
-                .iter()
-                .filter(|service| fixed_advice(&service.current.spec).is_none()),
-        );
-        // If each zone has one worker, the spread over workers is one over zones.
-        let needs_spread = machines
-            .domains()
+        let zones = Zones {
+            are_several: machines.has_zones,
+            are_shared: machines.domains().iter().any(|(domain, nodes)| {
+                matches!(domain, Domain::Zone(_)) && nodes.workers.len() > 1
+            }),
+        };
+        let changes = exposed
             .iter()
-            .any(|(domain, nodes)| matches!(domain, Domain::Zone(_)) && nodes.workers.len() > 1);
-        for service in &exposed {
+            .filter_map(|service| Some((service, placement(&service.current.spec, zones)?)));
+        let changes = Vec::from_iter(changes);
+        for (service, change) in &changes {
             let mut spec = Spec::clone(&service.current.spec);
-            spec.replicas = spec.replicas.max(2);
-            // Files of its machine are a reason for a constraint.
-            if spec.volumes.is_empty() && spec.container.binds.iter().all(|bind| bind.shared) {
-                spec.placement
-                    .constraints
-                    .retain(|text| !is_pin(text, machines));
-            }
-            if needs_spread {
-                spec.placement.spread.retain(|label| label != ZONE);
-                spec.placement.spread.insert(0, ZONE.to_owned());
-            }
+            change.apply(&mut spec);
             if let Some(service) = after.view.services.get_mut(&service.id) {
                 service.set_spec(spec, after.context.now_ms);
             }
         }
         after.settle(HORIZON_MS, &mut work);
-        for service in &exposed {
+        for (service, _) in &changes {
             let is_needed = !is_safe(&causes(machines, &after.view, service.id));
             if let Some(service) = after.view.services.get_mut(&service.id) {
                 service.rebalancing = is_needed;
@@ -260,6 +288,7 @@ impl<'a> Trial<'a> {
         let usage = ClusterUsage::new(&after.view, &after.context);
         Trial {
             machines,
+            zones,
             after,
             usage,
             is_complete,
@@ -269,13 +298,20 @@ impl<'a> Trial<'a> {
     /// The advice, and its commands if they have removed the risk.
     fn advice(&self, service: &Service) -> (String, Vec<String>) {
         let (id, old, view) = (service.id, &service.current.spec, &self.after.view);
-        if let Some(advice) = fixed_advice(old) {
-            return (advice, Vec::new());
-        }
+        let Some(change) = placement(old, self.zones) else {
+            let mut remedies = Remedy::for_outage(old, self.zones);
+            if !old.volumes.is_empty() {
+                let has_path = old.volumes.iter().any(|mount| mount.worker_path.is_some());
+                remedies.extend(Remedy::for_data_loss(old, has_path));
+            }
+            let texts = remedies.iter().map(|remedy| unverified(remedy, old));
+            return (Vec::from_iter(texts).join(" "), Vec::new());
+        };
+        let tried = advice_for(&Remedy::Placement(change), old);
         let new = &view.services.get(&id).unwrap_or(service).current.spec;
         let left = causes(self.machines, view, id);
         if is_safe(&left) && pending(view, id).is_none() {
-            let mut advice = change_advice(old, new);
+            let mut advice = tried.paragraph(old.stack.is_some());
             let paths = old
                 .container
                 .binds
@@ -285,12 +321,12 @@ impl<'a> Trial<'a> {
                 " First give the other workers",
                 paths.map(|bind| words::shortened(&bind.source)),
             ));
-            return (advice, commands(old, new));
+            return (advice, tried.commands);
         }
         let advice = match left.and_then(|left| left.last().copied()) {
             _ if !self.is_complete => format!(
                 "{} The scheduler reached its limit of work before it had tried that.",
-                change_advice(old, new)
+                tried.paragraph(old.stack.is_some())
             ),
             Some(domain) => format!(
                 "It needs a task outside of {domain}. {} Then ask again.",
@@ -316,11 +352,11 @@ impl<'a> Trial<'a> {
                 need.is_eligible(worker).is_err(),
             )
         }) else {
-            return "Add a worker elsewhere.".to_owned();
+            return unverified(&Remedy::Worker(Vec::new()), spec);
         };
         let name = &worker.name;
         match need.fits(view, &self.usage, worker, 2) {
-            Err(Reason::Constraint(rule)) => format!("No worker there meets `{rule}`: widen that constraint, or let one meet it."),
+            Err(Reason::Constraint(rule)) => unverified(&Remedy::Worker(vec![rule]), spec),
             Err(Reason::VolumeElsewhere { volume, .. }) => format!("Move a volume there: `seaworthy volume move {volume} {name}`."),
             Err(reason) => format!("No worker there takes one ({name}: {reason}). Change that, or add a worker."),
             Ok(()) => "Give each worker the label `zone`, and see whether the service has failed there, or shares a path with another one.".to_owned(),
@@ -328,121 +364,19 @@ impl<'a> Trial<'a> {
     }
 }
 
-/// The advice for a service that more replicas would not help, or would harm.
-fn fixed_advice(spec: &Spec) -> Option<String> {
-    let common = spec.volumes.iter().find(|mount| !mount.per_replica);
-    if let Some(mount) = common.or(spec
-        .volumes
-        .first()
-        .filter(|_| spec.replicas < 2 && spec.mode != Mode::Global))
-    {
-        let files = mount
-            .worker_path
-            .as_deref()
-            .map_or_else(|| format!("volume {}", mount.volume), words::shortened);
-        let backup = match (&mount.worker_path, &spec.backup, &spec.stack) {
-            (Some(_), ..) => "copy these files regularly",
-            (_, Some(_), _) => "take backups regularly",
-            (_, _, Some(_)) => "put the volume into backups (`x-backup`)",
-            _ => "put the volume into backups (`backup` in the specification)",
-        };
-        return Some(format!(
-            "Its files ({files}) are on one machine, and Seaworthy does not replicate them. Either let \
-             the program replicate its data, with a volume for each replica; or {backup}, and accept the risk."
-        ));
-    }
-    if spec.mode == Mode::Global {
-        return Some("It runs on each worker that matches. Add such a worker elsewhere, or widen its constraints.".to_owned());
-    }
-    (spec.lease && spec.replicas < 2).then(|| "It has a lease so that it never runs twice. The pause is the price of that: accept the risk.".to_owned())
-}
-
-/// Whether a constraint allows only one machine or zone, however many are added.
-fn is_pin(text: &str, machines: &Machines<'_>) -> bool {
-    let rule = Constraint::parse(text)
-        .map(|rule| rule.to_string())
-        .unwrap_or_default();
-    rule.starts_with("node.name ==")
-        || machines.has_zones && rule.starts_with("node.labels.zone ==")
-}
-
-/// The constraints that the trial has removed.
-fn pins<'a>(old: &'a Spec, new: &'a Spec) -> impl Iterator<Item = &'a String> {
-    old.placement
-        .constraints
-        .iter()
-        .filter(|text| !new.placement.constraints.contains(text))
-}
-
-fn change_advice(old: &Spec, new: &Spec) -> String {
-    let pins = words::all(pins(old, new).map(|text| format!("`{text}`")));
-    let unpin = format!("Remove the constraint {pins}, if it can run elsewhere.");
-    let changes = [
-        (!pins.is_empty(), unpin.as_str(), "without that constraint"),
-        (
-            old.replicas != new.replicas,
-            "Run two tasks, if the program allows that.",
-            "with `replicas: 2`",
-        ),
-        (
-            old.placement.spread != new.placement.spread,
-            "Spread its tasks over the zones.",
-            "with `placement: {preferences: [{spread: node.labels.zone}]}`",
-        ),
-    ];
-    let changes = changes.iter().filter(|(is_made, ..)| *is_made);
-    let advice = Vec::from_iter(changes.clone().map(|(_, sentence, _)| *sentence)).join(" ");
-    match old.stack {
-        _ if advice.is_empty() => {
-            "Spread its tasks again: they do not move by themselves.".to_owned()
-        }
-        Some(_) => format!(
-            "{advice} Change the Compose file too: `deploy` {}.",
-            words::all(changes.map(|(.., key)| key))
-        ),
-        None => advice,
+/// The change that can remove a risk by itself, so that the scheduler can verify it.
+fn placement(spec: &Spec, zones: Zones) -> Option<Placement> {
+    match &Remedy::for_outage(spec, zones)[..] {
+        [Remedy::Placement(change)] => Some(change.clone()),
+        _ => None,
     }
 }
 
-fn commands(old: &Spec, new: &Spec) -> Vec<String> {
-    let (name, is_scaled) = (&old.name, old.replicas != new.replicas);
-    let rebalance = format!("seaworthy service rebalance {name} --wait");
-    if old.placement == new.placement {
-        return vec![if is_scaled {
-            format!("seaworthy service scale {name} 2 --wait")
-        } else {
-            rebalance
-        }];
-    }
-    let mut flags = String::from(if is_scaled { " --replicas 2" } else { "" });
-    flags.extend(
-        pins(old, new).map(|text| format!(" --constraint-rm {}", quoted(&text.replace(' ', "")))),
-    );
-    if old.placement.spread != new.placement.spread {
-        flags.extend(
-            new.placement
-                .spread
-                .iter()
-                .map(|label| format!(" --spread {}", quoted(label))),
-        );
-    }
-    // In a rollout, an old task may keep its replacement from the best worker.
-    vec![
-        format!("seaworthy service update {name}{flags} --wait"),
-        rebalance,
-    ]
+fn advice_for(remedy: &Remedy, spec: &Spec) -> Advice {
+    remedy.advice(&spec.name, std::slice::from_ref(&spec.name))
 }
 
-/// Whoever may edit a service chooses its labels, and an administrator pastes them into a shell.
-fn quoted(word: &str) -> String {
-    if word
-        .chars()
-        .all(|letter| letter.is_ascii_alphanumeric() || "-_./=".contains(letter))
-    {
-        return word.to_owned();
-    }
-    format!(
-        "'{}'",
-        word.replace(char::is_control, "").replace('\'', "'\\''")
-    )
+/// Advice whose commands were not tried, and so are only part of its text.
+fn unverified(remedy: &Remedy, spec: &Spec) -> String {
+    advice_for(remedy, spec).paragraph_with_commands(spec.stack.is_some())
 }

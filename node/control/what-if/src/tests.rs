@@ -70,6 +70,7 @@ impl Input {
     fn service(&mut self, name: &str, replicas: u32, change: fn(&mut Spec)) {
         let mut spec = Spec {
             replicas,
+            labels: [("seaworthy.state".into(), "none".into())].into(),
             ..Spec::new(name, &["run"])
         };
         change(&mut spec);
@@ -363,6 +364,28 @@ fn commands_are_given_only_if_they_work() {
             "{risk:?}"
         );
     }
+}
+
+#[test]
+fn a_service_is_scaled_only_if_it_is_known_to_be_stateless() {
+    let mut input = cluster("abc", 3);
+    input.service("cron", 1, |spec| spec.labels.clear());
+    let risk = input.risk("service/cron");
+    assert!(
+        risk.commands.is_empty() && risk.advice.contains("x-state"),
+        "{risk:?}"
+    );
+}
+
+#[test]
+fn replicas_with_separate_data_are_a_risk() {
+    let mut input = cluster("aaa", 3);
+    input.service("db", 2, |spec| {
+        with_volume(spec);
+        spec.volumes[0].per_replica = true;
+        spec.labels.clear();
+    });
+    assert_eq!(input.risk("service/db").causes, ["m1", "m2"]);
 }
 
 #[test]

@@ -73,7 +73,12 @@ impl Blueprint {
 
     fn check_service(&self, service: &Service) -> Result<(), String> {
         let spec = &service.spec;
-        spec.check().map_err(|faults| faults.join("; "))?;
+        // Read-only volumes need the image that a blueprint leaves out.
+        let mut process = spec.clone();
+        for mount in &mut process.volumes {
+            mount.read_only = false;
+        }
+        process.check().map_err(|faults| faults.join("; "))?;
         within("the start time", service.start_ms, 0..=HOUR_MS)?;
         if let Some(name) = service
             .tasks

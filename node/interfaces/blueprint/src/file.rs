@@ -77,6 +77,10 @@ struct ServiceTable {
     /// The name of `depends_on` in version 0.1.
     #[serde(default)]
     needs: Vec<String>,
+    compose_name: Option<String>,
+    unread_image: Option<String>,
+    #[serde(default)]
+    gaps: Vec<String>,
     #[serde(flatten)]
     spec: Map<String, Value>,
 }
@@ -149,6 +153,7 @@ impl Blueprint {
             volumes: file.volumes,
             topics: file.topic.into_iter().map(topic).collect(),
             notes: file.notes,
+            accepted: Vec::new(),
         };
         blueprint.check()?;
         Ok(blueprint)
@@ -263,6 +268,9 @@ impl ServiceTable {
         Ok(Service {
             start_ms: time("start_time", self.start_time)?,
             tasks: self.tasks,
+            compose_name: self.compose_name,
+            unread_image: self.unread_image,
+            gaps: self.gaps,
             ..Service::new(&spec)
         })
     }
@@ -314,6 +322,9 @@ fn service_keys(service: &Service) -> Value {
     }
     keys["start_time"] = json!(service.start_ms.map(time_text));
     keys["tasks"] = json!(service.tasks);
+    keys["compose_name"] = json!(service.compose_name);
+    keys["unread_image"] = json!(service.unread_image);
+    keys["gaps"] = json!(service.gaps);
     if service.host_network {
         keys["container"] = json!({ "host_network": true });
     }

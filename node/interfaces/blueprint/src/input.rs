@@ -2,7 +2,7 @@
 
 use crate::check::MACHINES_MAX;
 use crate::file::{bytes_text, default_role, is_blueprint};
-use crate::{Blueprint, Files, Machine, Role, Service, ZONE_LABEL};
+use crate::{Blueprint, Files, Inspection, Inspector, Machine, Role, Service, ZONE_LABEL};
 use compose::ParsedFile;
 use compose::project::{Condition, Project};
 use service::check::NAME_LEN_MAX;
@@ -42,6 +42,9 @@ pub struct Input {
     /// [default: as measured in the export, or 2s]
     #[arg(long, value_name = "[SERVICE=]TIME", value_delimiter = ',', value_parser = start_time)]
     pub start_time: Vec<(Option<String>, u64)>,
+    /// If the image of this service cannot be read, assume that it adds no VOLUME or HEALTHCHECK
+    #[arg(long, value_name = "SERVICE|all", value_delimiter = ',')]
+    pub assume_image: Vec<String>,
     /// Name of the stack [default: `name` in the Compose file, or the name of its directory]
     #[arg(long, short = 'p', value_name = "NAME")]
     pub name: Option<String>,
@@ -61,12 +64,22 @@ fn start_time(text: &str) -> Result<(Option<String>, u64), String> {
 }
 
 impl Input {
-    /// Reads and checks the cluster. `variables` are those of the shell. The error is for people,
-    /// and may have several lines.
+    /// As [`Input::load_with`], without access to images.
     pub fn load(
         &self,
         files: &dyn Files,
         variables: BTreeMap<String, String>,
+    ) -> Result<Blueprint, String> {
+        self.load_with(files, variables, &|_| Inspection::default())
+    }
+
+    /// Reads and checks the cluster. `variables` are those of the shell. The error is for people,
+    /// and may have several lines.
+    pub fn load_with(
+        &self,
+        files: &dyn Files,
+        variables: BTreeMap<String, String>,
+        inspect: Inspector<'_>,
     ) -> Result<Blueprint, String> {
         let mut project = Project {
             ignore_unsupported: true,
@@ -101,15 +114,22 @@ impl Input {
             self.described(name, &text)?
         } else {
             let parsed = compose::read_in(name, &text, &project);
-            self.with_machines(parsed.map_err(|faults| faults.join("\n"))?, files)?
+            self.with_machines(parsed.map_err(|faults| faults.join("\n"))?, files, inspect)?
         };
         self.set_start_times(&mut blueprint)?;
         self.set_entrance(&mut blueprint);
+        self.assume_images(&mut blueprint)?;
+        blueprint.inherit_gaps();
         blueprint.check()?;
         Ok(blueprint)
     }
 
-    fn with_machines(&self, parsed: ParsedFile, files: &dyn Files) -> Result<Blueprint, String> {
+    fn with_machines(
+        &self,
+        parsed: ParsedFile,
+        files: &dyn Files,
+        inspect: Inspector<'_>,
+    ) -> Result<Blueprint, String> {
         if let Some(spec) = parsed
             .specs
             .iter()
@@ -123,7 +143,7 @@ impl Input {
         let machines = self.machines.as_deref().unwrap_or("3");
         if let Ok(count) = machines.parse() {
             let mut blueprint = self.equal_machines(count)?;
-            blueprint.apply(parsed);
+            blueprint.apply(parsed, inspect);
             blueprint.assume_constraints();
             return Ok(blueprint);
         }
@@ -143,7 +163,7 @@ impl Input {
                 ));
             }
         }
-        blueprint.apply(parsed);
+        blueprint.apply(parsed, inspect);
         Ok(blueprint)
     }
 
@@ -210,6 +230,27 @@ impl Input {
         }
     }
 
+    fn assume_images(&self, blueprint: &mut Blueprint) -> Result<(), String> {
+        let mut assumed = Vec::new();
+        for name in &self.assume_image {
+            let chosen = match blueprint.position(name) {
+                Ok(at) => at..at + 1,
+                Err(_) if name == "all" => 0..blueprint.services.len(),
+                Err(why) => return Err(format!("--assume-image: {why}")),
+            };
+            for service in &mut blueprint.services[chosen] {
+                if service.unread_image.take().is_some() {
+                    assumed.push(service.key().to_owned());
+                }
+            }
+        }
+        blueprint.note_names(
+            "Assumed to get no VOLUME or HEALTHCHECK from their images",
+            &assumed,
+        );
+        Ok(())
+    }
+
     fn set_start_times(&self, blueprint: &mut Blueprint) -> Result<(), String> {
         if let Some((_, ms)) = self.start_time.iter().rfind(|(name, _)| name.is_none()) {
             for service in &mut blueprint.services {
@@ -238,8 +279,9 @@ fn read(name: &str, files: &dyn Files) -> Result<String, String> {
 impl Blueprint {
     /// As `seaworthy apply`: the services of the file replace those of its stack. They keep their
     /// start times and the places of their volumes.
-    fn apply(&mut self, mut file: ParsedFile) {
+    fn apply(&mut self, mut file: ParsedFile, inspect: Inspector<'_>) {
         let stack = file.stack.unwrap_or_default();
+        let images = Inspection::of_stack(&stack, &mut file.specs, inspect);
         stack.link(&mut file.specs);
         let is_replaced = |Service { spec, .. }: &mut Service| {
             spec.stack.as_ref() == Some(&stack.name) && !stack.inactive.contains(&spec.name)
@@ -250,15 +292,18 @@ impl Blueprint {
         let graph = Graph::new(kept.chain(&file.specs));
         for spec in &file.specs {
             let old = replaced.iter().find(|old| old.spec.name == spec.name);
-            self.services.push(Service {
-                start_ms: old.and_then(|old| old.start_ms),
-                ..Service::new(spec)
-            });
-        }
-        if file.specs.iter().any(|spec| spec.image.is_some()) {
-            let note =
-                "Images were not read: a VOLUME or HEALTHCHECK counts only if the file has it too.";
-            self.notes.push(note.to_owned());
+            let mut service = images.service(spec);
+            service.start_ms = old.and_then(|old| old.start_ms);
+            let key = stack.keys.get(&spec.name).cloned();
+            service.compose_name = key.filter(|key| key != service.key());
+            if let Some(why) = stack.unread.get(&spec.name) {
+                let gap = format!(
+                    "The variables of {} may name more dependencies: {why}.",
+                    service.key()
+                );
+                service.gaps.push(gap);
+            }
+            self.services.push(service);
         }
         self.set_dependencies(&graph);
         self.notes.extend(file.notes);
@@ -268,6 +313,25 @@ impl Blueprint {
             .into_iter()
             .filter(|link| link.condition == Condition::Completed);
         self.leave_out_jobs(&Vec::from_iter(jobs.map(|link| link.needs)));
+    }
+
+    /// A built-in service has no replicas, and is not rehearsed. So its gaps go to its callers.
+    fn inherit_gaps(&mut self) {
+        let idle = self
+            .services
+            .iter_mut()
+            .filter(|service| service.spec.replicas == 0);
+        let gaps = BTreeMap::from_iter(
+            idle.map(|service| (service.spec.name.clone(), std::mem::take(&mut service.gaps))),
+        );
+        let graph = self.graph();
+        for service in &mut self.services {
+            for (name, _) in graph.dependencies(&service.spec.name) {
+                service
+                    .gaps
+                    .extend(gaps.get(name).into_iter().flatten().cloned());
+            }
+        }
     }
 
     /// Machines that are only counted lack the names and labels that constraints ask for. Takes

@@ -1,21 +1,25 @@
 //! The description of a cluster that a rehearsal builds: machines, services, volumes and topics.
 //!
 //! Reading order: this file, the types; `strip`, what is kept of a service; `file`, the TOML that
-//! `cluster export` writes and people edit; `check`; `input`, the flags and Compose files.
+//! `cluster export` writes and people edit; `check`; `input`, the flags and Compose files;
+//! `image`, what images add to them.
 //!
 //! Pure. It never has a secret or a value.
 
 mod check;
 mod file;
+mod image;
 mod input;
 mod strip;
 #[cfg(test)]
 mod tests;
 
 pub use compose::project::{Access, Entry, Files};
+pub use image::{Image, Inspection, Inspector};
 pub use input::Input;
 pub use strip::is_worker_path;
 
+use advice::State;
 use base::knobs::Profile;
 use service::Spec;
 use service::constraint::{Constraint, ROLE_LABEL};
@@ -41,6 +45,8 @@ pub struct Blueprint {
     pub topics: Vec<Topic>,
     /// What was assumed or left out, one sentence each, for the reader of the result.
     pub notes: Vec<String>,
+    /// The risks that the user accepts, named as by `cluster what-if`. Not part of the file.
+    pub accepted: Vec<String>,
 }
 
 /// What decides how fast the cluster reacts. `None` is the default of the product.
@@ -92,6 +98,12 @@ pub struct Service {
     /// Whether it uses the network of its worker. `spec` has only what follows from that.
     pub host_network: bool,
     pub assumed: Assumed,
+    /// Its name in the Compose file, if that does not follow from its name in the cluster.
+    pub compose_name: Option<String>,
+    /// Why the configuration of its image is missing from `spec`.
+    pub unread_image: Option<String>,
+    /// What else could not be read or is not simulated, in sentences.
+    pub gaps: Vec<String>,
 }
 
 /// The constraints of a service that none of the machines of `--machines COUNT` meets.
@@ -208,13 +220,43 @@ impl Blueprint {
 impl Service {
     /// Keeps of `spec` only what a rehearsal needs.
     pub fn new(spec: &Spec) -> Self {
+        let name = &spec.name;
+        let builtin = format!("Requests to the built-in service {name} are not simulated.");
         Service {
             spec: strip::spec(spec),
             start_ms: None,
             tasks: Vec::new(),
             host_network: spec.container.host_network,
             assumed: Assumed::default(),
+            compose_name: None,
+            unread_image: None,
+            gaps: Vec::from_iter(spec.builtin.is_some().then_some(builtin)),
         }
+    }
+
+    /// Its name in the user's file.
+    pub fn key(&self) -> &str {
+        let Spec { name, stack, .. } = &self.spec;
+        let short = stack
+            .as_deref()
+            .and_then(|stack| name.strip_prefix(stack)?.strip_prefix('-'));
+        self.compose_name.as_deref().or(short).unwrap_or(name)
+    }
+
+    /// The reasons why the real service may do worse than the simulated one, in sentences.
+    pub fn unknowns(&self) -> Vec<String> {
+        let (name, mut reasons) = (self.key(), self.gaps.clone());
+        if let Some(why) = &self.unread_image {
+            reasons.push(format!(
+                "The image of {name} was not read: {why}. If it adds no VOLUME or HEALTHCHECK, use --assume-image {name}."
+            ));
+        }
+        if State::of(&self.spec).is_split(&self.spec) {
+            reasons.push(format!(
+                "The replicas of {name} have separate data, so a response may be wrong."
+            ));
+        }
+        reasons
     }
 }
 

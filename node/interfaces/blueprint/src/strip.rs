@@ -32,6 +32,11 @@ pub(crate) fn spec(full: &Spec) -> Spec {
         class: full.class,
         ..Spec::new(&full.name, &[PROGRAM])
     };
+    // Advice depends on the image and the command, so what follows from them is kept.
+    if let Some(state) = advice::State::of(full).label() {
+        kept.labels
+            .insert(compose::STATE_LABEL.to_owned(), state.to_owned());
+    }
     kept.resources.reservations = full.resources.reservations;
     *kept.placement.upcoming = Default::default();
     // Only a container is reached without a declared port.
@@ -85,6 +90,7 @@ pub fn is_worker_path(mount: &Mount) -> bool {
 /// Each volume once. One that stands for a path of the worker binds its tasks like any other.
 fn mounts(full: &Spec) -> Vec<Mount> {
     let mut kept: Vec<Mount> = Vec::new();
+    let cache_paths = advice::cache_paths(full);
     for mount in &full.volumes {
         if kept.iter().all(|other| other.volume != mount.volume) {
             let dir = if is_worker_path(mount) {
@@ -92,9 +98,19 @@ fn mounts(full: &Spec) -> Vec<Mount> {
             } else {
                 "/"
             };
+            let mut uses = full
+                .volumes
+                .iter()
+                .filter(|other| other.volume == mount.volume);
             kept.push(Mount {
                 volume: mount.volume.clone(),
-                target: format!("{dir}{}", mount.volume),
+                // The advice to mount a tmpfs names the path.
+                target: if cache_paths.contains(&mount.target) {
+                    mount.target.clone()
+                } else {
+                    format!("{dir}{}", mount.volume)
+                },
+                read_only: uses.all(|other| other.read_only),
                 shared: mount.shared,
                 per_replica: mount.per_replica,
                 ..Mount::default()

@@ -61,7 +61,11 @@ fn load(line: &str, compose: &str, machines: &str) -> Result<Blueprint, String> 
     }
     let command = Command::try_parse_from(format!("storm {line}").split_whitespace()).unwrap();
     let files = Memory(&[("c.yaml", compose), ("m.toml", machines)]);
-    command.input.load(&files, BTreeMap::new())
+    let redis = r#"{"images": {"redis:7": {"volumes": ["/data"], "ports": [6379],
+        "health": {"check": {"exec": {"command": ["ping"]}}}}}}"#;
+    command.input.load_with(&files, BTreeMap::new(), &|_| {
+        serde_json::from_str(redis).unwrap()
+    })
 }
 
 #[test]
@@ -104,11 +108,52 @@ secrets: {key: {file: missing.txt}}
     assert_eq!((&spec.expose[..], spec.volumes.len()), (&[80][..], 1));
     let notes = cluster.notes.join("\n");
     assert!(
-        notes.contains("empty: PORT, LIMIT, DATA") && notes.contains("depoly"),
+        notes.contains("empty: KEY, PORT, LIMIT, DATA") && notes.contains("depoly"),
         "{notes}"
     );
     let error = load("c.yaml", &file.replace("depoly: {}", "scale: x"), "").unwrap_err();
     assert!(error.starts_with("c.yaml:11: "), "{error}");
+}
+
+#[test]
+fn an_image_adds_what_the_file_does_not_override() {
+    let file = "
+services:
+  plain: {image: 'redis:7'}
+  own: {image: 'redis:7', tmpfs: [/data], expose: [7000], healthcheck: {disable: true}}
+";
+    let cluster = load("c.yaml", file, "").unwrap();
+    for (name, expected) in [("plain", (1, 6379, true)), ("own", (0, 7000, false))] {
+        let spec = &cluster.service(name).unwrap().spec;
+        assert_eq!(
+            (spec.volumes.len(), spec.expose[0], spec.health.is_some()),
+            expected
+        );
+    }
+}
+
+#[test]
+fn what_is_not_read_or_not_simulated_is_unknown() {
+    for (keys, flags, expected) in [
+        ("image: 'redis:7'", "", ""),
+        ("image: private", "", "--assume-image my_app"),
+        ("image: private", "--assume-image my_app", ""),
+        ("build: .", "", "builds it"),
+        ("image: 'redis:7', env_file: gone.env", "", "gone.env"),
+        (
+            "image: 'redis:7', scale: 2",
+            "--assume-image all",
+            "separate data",
+        ),
+        ("image: 'redis:7', scale: 2, x-state: replicated", "", ""),
+        ("image: 'redis:7', depends_on: [etcd]", "", "built-in"),
+    ] {
+        let file = format!("services: {{my_app: {{{keys}}}, etcd: {{x-builtin: etcd}}}}");
+        let cluster = load(&format!("c.yaml {flags}"), &file, "").unwrap();
+        let reasons = cluster.service("my_app").unwrap().unknowns().concat();
+        assert_eq!(reasons.is_empty(), expected.is_empty(), "{keys}: {reasons}");
+        assert!(reasons.contains(expected), "{keys}: {reasons}");
+    }
 }
 
 #[test]

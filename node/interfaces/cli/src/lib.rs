@@ -131,7 +131,7 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         // These print their result at the end.
         Command::Lease(verb) => keys::lease::run(verb, &remote()?).await?,
         Command::Top(options) => services::top::run(&options, &remote()?, context).await?,
-        Command::Image(verb) => workers::image::run(verb, &remote()?, context).await?,
+        Command::Image(verb) => workers::image::run(verb, remote(), context).await?,
         Command::Feature(verb) => traffic::switches::feature(verb, &remote()?).await?,
         Command::Node(verb) => workers::run(verb, &remote()?, context).await?,
         Command::Secret(verb) => secret::run(verb, &remote()?, context).await?,

@@ -15,10 +15,13 @@ pub use keys::{default_files, override_of};
 
 use crate::project::{Project, Stack};
 use base::tolerant::UnknownFields;
-pub use keys::volumes::anonymous_volume;
+pub use keys::volumes::{anonymous_volume, is_mounted};
 pub use keys::worker_paths::set_path_volumes;
 use serde::Deserialize;
 use service::spec::Spec;
+
+/// The label of a service that has its `x-state`.
+pub const STATE_LABEL: &str = "seaworthy.state";
 
 /// The contents of a file.
 #[derive(Clone, Debug, Default, PartialEq)]

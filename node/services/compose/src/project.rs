@@ -93,6 +93,10 @@ pub struct Stack {
     pub builds: BTreeMap<String, Build>,
     /// The services whose file leaves the order of updates to `apply`.
     pub without_update_order: Vec<String>,
+    /// The name of each service in the file, by its name in the cluster.
+    pub keys: BTreeMap<String, String>,
+    /// Only in an outline: why an `env_file` could not be read, by service.
+    pub unread: BTreeMap<String, String>,
 }
 
 impl Stack {

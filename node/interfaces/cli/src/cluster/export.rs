@@ -1,7 +1,8 @@
-//! `cluster export`: describes the cluster for `storm rehearse`. [`Service::new`] decides what
-//! may leave it.
+//! `cluster export`: describes the cluster for `storm rehearse`. [`blueprint::Service::new`]
+//! decides what may leave it.
 
-use crate::{CommandOutput, Error, Exit};
+use crate::services::image_config::inspect;
+use crate::{CommandOutput, Context, Error, Exit};
 use api_types::Call;
 use api_types::brokers::BrokerInfo;
 use api_types::nodes::NodeInfo;
@@ -11,14 +12,14 @@ use api_types::operations::{
 };
 use api_types::params::TOPIC;
 use api_types::services::{ServiceInfo, TaskInfo};
-use blueprint::{Blueprint, Machine, Role, Service, Topic, ZONE_LABEL};
+use blueprint::{Blueprint, Inspection, Machine, Role, Topic, ZONE_LABEL};
 use client::remote::Remote;
 use serde_json::json;
 use service::Desired;
 use service::constraint::ROLE_LABEL;
 use service::graph::Graph;
 use service::spec::Mode;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Marks workers that run no images: the services of a blueprint have none that would show it.
 const CONTAINERS_LABEL: &str = "seaworthy.containers";
@@ -28,7 +29,7 @@ const MANAGER_LABEL: &str = "seaworthy.manager";
 /// The name of the machine of each voting manager.
 type MachineNames = BTreeMap<String, String>;
 
-pub(crate) async fn run(remote: &Remote) -> Result<CommandOutput, Error> {
+pub(crate) async fn run(remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
     let mut blueprint = Blueprint::default();
     let timing = remote.call(Call::<ShowStats>::new()).await?.0.timing;
     blueprint.settings.profile = Some(timing.profile);
@@ -62,7 +63,16 @@ pub(crate) async fn run(remote: &Remote) -> Result<CommandOutput, Error> {
         let note = "Some workers did not report their traffic, so `depends_on` may be incomplete.";
         blueprint.notes.push(note.to_owned());
     }
-    add_services(&mut blueprint, &services, &tasks, &graph);
+    let references =
+        BTreeSet::from_iter(services.iter().filter_map(|info| info.spec.image.clone()));
+    let mut images = inspect(&references, Some(remote), context).await;
+    // The reasons name the images, which an export leaves out.
+    for why in BTreeSet::from_iter(std::mem::take(&mut images.errors).into_values()) {
+        context.err(&format!(
+            "warning: cannot read an image, so its service is rehearsed as unknown: {why}\n"
+        ));
+    }
+    add_services(&mut blueprint, &services, &tasks, &graph, &images);
 
     let text = blueprint.to_toml();
     Ok(CommandOutput::new(json!({ "toml": text }), text))
@@ -209,6 +219,7 @@ fn add_services(
     services: &[ServiceInfo],
     tasks: &[TaskInfo],
     graph: &Graph,
+    images: &Inspection,
 ) {
     let mut machines = blueprint.machines.iter();
     let some_lack_containers =
@@ -216,7 +227,7 @@ fn add_services(
     let (mut jobs, mut unchecked) = (Vec::new(), Vec::new());
     for info in services.iter().filter(|info| !info.removing) {
         let own = Vec::from_iter(tasks.iter().filter(|task| task.service_id == info.id));
-        let mut service = Service::new(&info.spec);
+        let mut service = images.service(&info.spec);
         service.start_ms = start_ms(&own);
         if info.mode == Mode::Replicated {
             service.tasks = places(&own);

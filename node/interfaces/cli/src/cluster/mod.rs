@@ -52,7 +52,7 @@ pub async fn run(
         Cluster::Diagnose { dir, profile } => {
             return diagnose::run(dir, profile, remote, context).await;
         }
-        Cluster::Export => Box::pin(export::run(remote)).await?,
+        Cluster::Export => Box::pin(export::run(remote, context)).await?,
         Cluster::Members { verb } => {
             members(verb.unwrap_or(Members::List), remote, context).await?
         }

@@ -1,20 +1,18 @@
 //! Gives the services of a stack a volume for each `VOLUME` of their images, because Compose keeps
 //! these files when it replaces a container.
 
-use super::pin::{REGISTRY_TIMEOUT, REQUESTS_MAX, UNBUILT, logged_in};
-use super::show;
+use super::pin::{REQUESTS_MAX, UNBUILT};
+use super::{image_config, show};
 use crate::{Context, Error, Exit};
 use client::remote::Remote;
-use compose::anonymous_volume;
 use compose::project::Upload;
+use compose::{anonymous_volume, is_mounted};
 use futures::{StreamExt, stream};
 use rt::Images;
 use service::Spec;
-use service::container::is_below;
 use service::spec::Mount;
 use std::collections::BTreeMap;
-use worker::container::image_volumes::{of_config, targets};
-use worker::container::{is_in_registry, is_tag};
+use worker::container::is_tag;
 
 /// The images of `specs` are already pinned. Without `registries`, none is asked.
 pub(super) async fn add(
@@ -51,23 +49,14 @@ async fn ask(
 ) -> Result<Vec<String>, String> {
     let image = match &spec.image {
         Some(image) if image.ends_with(UNBUILT) => return Ok(Vec::new()),
-        Some(image) if spec.stack.is_some() && !image.starts_with("rootfs:") => image,
+        Some(image) if spec.stack.is_some() => image,
         _ => return Ok(Vec::new()),
     };
-    if service::uploaded::stack_of(image).is_some() {
-        let read = operator::images::read(remote, image, None, 0).await;
-        return of_config(&read.map_err(|error| error.to_string())?.0);
-    }
-    let registries = registries.filter(|_| is_in_registry(image) && !is_tag(image));
-    let registries = registries.ok_or("it was not resolved at a registry")?;
+    let registries = registries.filter(|_| !is_tag(image));
     let secret = spec.container.registry_secret.as_ref();
     let credentials = secret.and_then(|name| Some(&*uploads.get(name)?.value));
-    let registries = logged_in(registries, credentials, context)?;
-    let asking = context
-        .env
-        .clock
-        .timeout(REGISTRY_TIMEOUT, targets(&registries, image));
-    asking.await.map_err(|_| "the registry did not respond")?
+    let read = image_config::read(image, registries, credentials, Some(remote), context);
+    Ok(read.await?.volumes)
 }
 
 /// Returns lines for the user about what is new. If the targets are not known, the service keeps
@@ -116,19 +105,6 @@ fn add_to(spec: &mut Spec, current: &Spec, targets: Result<Vec<String>, String>)
         spec.volumes.push(mount);
     }
     text
-}
-
-/// Whether `spec` mounts something at `target` or above it.
-fn is_mounted(spec: &Spec, target: &str) -> bool {
-    let container = &spec.container;
-    let volumes = spec.volumes.iter().map(|mount| &mount.target);
-    volumes
-        .chain(container.binds.iter().map(|mount| &mount.target))
-        .chain(container.tmpfs.iter().map(|mount| &mount.target))
-        .chain(spec.secrets.iter().map(|mount| &mount.target))
-        .chain(container.archives.iter().map(|archive| &archive.target))
-        .chain(&container.secret_dirs)
-        .any(|dir| dir == target || is_below(target, dir))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ mod container_flags;
 pub mod events;
 mod exec;
 pub(crate) mod explain;
+pub(crate) mod image_config;
 mod image_volumes;
 pub(crate) mod logs;
 pub mod pin;

@@ -1,6 +1,7 @@
 //! `image`: the images that workers have stored.
 
 use crate::context::LocalImage;
+use crate::services::image_config::inspect;
 use crate::{CommandOutput, Context, Error, Exit, printable, table};
 use api_types::Call;
 use api_types::images::{ImageStatus, NodeImages};
@@ -10,6 +11,7 @@ use clap::Subcommand;
 use client::remote::Remote;
 use operator::images::Upload;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use worker::container::saved_image::{PART_BYTES, SavedImage};
@@ -22,6 +24,12 @@ pub enum Image {
         /// Only this worker
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
+    },
+    /// Show the volumes, ports and health check of images in a registry, or of uploaded ones
+    Inspect {
+        /// References, such as redis:7
+        #[arg(value_name = "IMAGE", required = true)]
+        images: Vec<String>,
     },
     /// Upload an image to several workers, and print the reference for services
     Push {
@@ -39,21 +47,44 @@ pub enum Image {
     },
 }
 
+/// `inspect` also works without a cluster.
 pub(crate) async fn run(
     command: Image,
-    remote: &Remote,
+    remote: Result<Remote, Error>,
     context: &Context,
 ) -> Result<CommandOutput, Error> {
     match command {
+        Image::Inspect { images } => {
+            let (references, remote) = (BTreeSet::from_iter(images), remote.ok());
+            let found = Box::pin(inspect(&references, remote.as_ref(), context)).await;
+            let rows = found.images.iter().map(|(name, image)| {
+                let ports = Vec::from_iter(image.ports.iter().map(u16::to_string));
+                let check = if image.health.is_some() { "yes" } else { "no" };
+                vec![
+                    name.clone(),
+                    image.volumes.join(", "),
+                    ports.join(", "),
+                    check.to_owned(),
+                ]
+            });
+            let text = table::table(&["image", "volumes", "ports", "health check"], rows);
+            let mut output = CommandOutput::new(json!(found), text);
+            for (name, why) in &found.errors {
+                context.err(&format!("error: {name}: {why}\n"));
+                output.exit = Exit::Failed;
+            }
+            Ok(output)
+        }
         Image::Ls { node } => {
             let call = Call::<ShowImages>::new().with_some(&ON_NODE, node);
-            let (answer, _) = remote.call(call).await?;
+            let (answer, _) = remote?.call(call).await?;
             for error in &answer.errors {
                 context.err(&format!("warning: {}\n", printable(error)));
             }
             Ok(CommandOutput::new(json!(answer), listing(&answer.nodes)))
         }
         Image::Push { source, name } => {
+            let remote = &remote?;
             let (stack, name) = name.split_once('/').unwrap_or(("", name.as_str()));
             let local = LocalImage {
                 name: source,
@@ -69,7 +100,7 @@ pub(crate) async fn run(
         }
         Image::Prune { node } => {
             let call = Call::<PruneImages>::new().with_some(&ON_NODE, node);
-            let (answer, _) = remote.call(call).await?;
+            let (answer, _) = remote?.call(call).await?;
             let rows = answer.nodes.iter().map(|pruned| {
                 let freed = table::size(pruned.freed_bytes);
                 vec![printable(&pruned.node), pruned.images.to_string(), freed]

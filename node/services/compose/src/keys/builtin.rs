@@ -114,7 +114,7 @@ impl Server<'_> {
 /// Clients connect to any member. With a namespace for each, they would read different data, and
 /// several would hold the same lock. So a file that leaves the membership in doubt is refused.
 pub(super) fn merge_clusters(specs: &mut Vec<Spec>, nodes: &[(Key, Node)], report: &mut Report) {
-    // An outline has no settings, and no data.
+    // An outline has no data.
     if report.project.is_outline || specs.iter().all(|spec| spec.builtin.is_none()) {
         return;
     }

@@ -4,17 +4,18 @@ use super::services::UNSUPPORTED;
 use super::{Report, field, mounts};
 use crate::yaml::{Key, Node, Value};
 
-/// Keys of a service that decide neither where its tasks run nor when they get calls.
-const OF_THE_APPLICATION: &str = "build cap_add cap_drop command configs container_name devices \
-    dns dns_opt dns_search x-aliases \
-    entrypoint env_file environment extra_hosts group_add hostname image init label_file labels \
-    logging networks pids_limit privileged read_only secrets security_opt shm_size stdin_open \
-    stop_signal storage_opt sysctls tmpfs tty ulimits user working_dir x-registry-secret";
+/// Keys of a service that show neither where its tasks run, nor whom they call, nor what they keep.
+const OF_THE_APPLICATION: &str = "cap_add cap_drop configs dns dns_opt dns_search extra_hosts \
+    group_add init label_file logging pids_limit privileged read_only secrets security_opt \
+    shm_size stdin_open stop_signal storage_opt sysctls tty ulimits user working_dir \
+    x-registry-secret";
+/// In these keys, an empty value is not a missing one.
+const MAY_BE_EMPTY: [&str; 2] = ["environment", "labels"];
 
 /// Comes before variables are replaced, so that only those that matter are missed.
 pub(super) fn prune(root: &mut Node) {
     retain(root, |key, _| match key {
-        "secrets" | "configs" | "networks" | "models" => false,
+        "secrets" | "configs" | "models" => false,
         _ => !key.starts_with("x-") || key == super::worker_paths::SHARED,
     });
     for (_, service) in services(root) {
@@ -22,14 +23,11 @@ pub(super) fn prune(root: &mut Node) {
             let unsupported = UNSUPPORTED.iter().map(|(name, _)| *name);
             !OF_THE_APPLICATION
                 .split(' ')
-                .chain(unsupported)
+                .chain(unsupported.filter(|name| *name != "pull_policy"))
                 .any(|name| name == key)
         });
-        if let Some(deploy) = service.field_mut("deploy") {
-            // The key alone shows that the file is for Swarm.
-            if let Some(labels) = deploy.field_mut("labels") {
-                labels.value = Value::Map(Vec::new());
-            }
+        if let Some(build) = service.field_mut("build") {
+            retain(build, |key, _| key == "context");
         }
     }
 }
@@ -43,7 +41,12 @@ pub(super) fn complete(root: &mut Node, report: &mut Report) {
         expose_unpublished(&path, service, report);
         let is_process = field(service, "x-process").is_some_and(|node| report.switch(&path, node));
         let program = if is_process { "command" } else { "image" };
-        add(service, program, Node::string(name.line, "application"));
+        if field(service, program)
+            .or(field(service, "build"))
+            .is_none()
+        {
+            add(service, program, Node::string(name.line, "(not set)"));
+        }
     }
 }
 
@@ -58,7 +61,9 @@ fn remove_empty(path: &str, node: &mut Node, report: &mut Report) {
         !is_empty
     });
     for (key, node) in node.fields_mut() {
-        remove_empty(&format!("{path}.{}", key.name), node, report);
+        if !MAY_BE_EMPTY.contains(&key.name.as_str()) {
+            remove_empty(&format!("{path}.{}", key.name), node, report);
+        }
     }
 }
 

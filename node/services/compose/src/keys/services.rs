@@ -100,10 +100,21 @@ pub(super) fn read(
         // Compose restarts nothing. But it does not stop an unhealthy container either.
         reading.spec.restart.condition = RestartCondition::OnFailure;
     }
+    let errors = reading.report.errors.len();
     let Spec { env, labels, .. } = &mut reading.spec;
     for (key, to) in [("env_file", env), ("label_file", labels)] {
         if let Some(files) = field(node, key) {
             *to = variables::env_files(&format!("{}.{key}", reading.path), files, reading.report);
+        }
+    }
+    let (report, full_name) = (&mut *reading.report, &reading.spec.name);
+    if let Some(stack) = &mut report.stack {
+        stack.keys.insert(full_name.clone(), name.name.clone());
+        if report.project.is_outline {
+            let unread = report.errors.drain(errors..);
+            stack
+                .unread
+                .extend(unread.map(|why| (full_name.clone(), why)));
         }
     }
     let has_build = field(node, "build").is_some();
@@ -213,6 +224,13 @@ impl ServiceReader<'_, '_> {
             "x-backup" => spec.backup = volumes::backup(&path, node, report),
             "storage_opt" => spec.container.storage_bytes = volumes::size(&path, node, report),
             "x-failover" => deploy::failover(&path, node, spec, report),
+            "x-state" => match node.text() {
+                Some(state @ ("none" | "cache" | "local" | "replicated")) => {
+                    spec.labels
+                        .insert(crate::STATE_LABEL.to_owned(), state.to_owned());
+                }
+                _ => report.error(node.line, &path, "must be none, cache, local or replicated"),
+            },
             "x-schedule" => spec.schedule = Some(report.text(&path, node)),
             "labels" => spec.labels.extend(value::pairs(&path, node, report)),
             "working_dir" => spec.working_dir = Some(report.text(&path, node)),

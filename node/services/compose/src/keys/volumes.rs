@@ -307,6 +307,8 @@ fn add(
                 };
                 mount_data_dir(&dir, mount, volumes, spec, report)
             } else if report.project.is_outline {
+                // The copy hides a VOLUME of the image.
+                spec.container.secret_dirs.push(target);
                 Ok(())
             } else if must_write {
                 Err(format!(
@@ -523,6 +525,19 @@ pub fn anonymous_volume(service: &str, target: &str) -> Mount {
         per_replica: true,
         ..Mount::default()
     }
+}
+
+/// Whether `spec` mounts something at `target` or above it.
+pub fn is_mounted(spec: &Spec, target: &str) -> bool {
+    let container = &spec.container;
+    let volumes = spec.volumes.iter().map(|mount| &mount.target);
+    volumes
+        .chain(container.binds.iter().map(|mount| &mount.target))
+        .chain(container.tmpfs.iter().map(|mount| &mount.target))
+        .chain(spec.secrets.iter().map(|mount| &mount.target))
+        .chain(container.archives.iter().map(|archive| &archive.target))
+        .chain(&container.secret_dirs)
+        .any(|dir| dir == target || is_below(target, dir))
 }
 
 /// As much of `name` as fits, and a hash of it and of `more`.

@@ -23,7 +23,7 @@
 //! names of containers; `start` and `health`, starts and health checks of containers; `exec`,
 //! programs of operators; `overlay`, root file systems without a copy; `mounts`; `seccomp`, the
 //! filter for system calls; `network`, their namespaces and name files; `host`, what they get from
-//! the machine; [`shim`], their standard streams; [`image_volumes`]; `import`; `subpaths`; `copy`;
+//! the machine; [`shim`], their standard streams; [`image_config`]; `import`; `subpaths`; `copy`;
 //! `upload` and [`saved_image`], images without a registry; `eviction`.
 //!
 //! Caveats:
@@ -54,7 +54,7 @@ mod files;
 mod health;
 mod host;
 mod image;
-pub mod image_volumes;
+pub mod image_config;
 mod import;
 pub(crate) mod key;
 mod layers;
