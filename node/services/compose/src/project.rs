@@ -87,8 +87,8 @@ pub struct Stack {
     /// Services whose profiles are not chosen. They are neither applied nor removed.
     pub inactive: Vec<String>,
     pub dependencies: Vec<Dependency>,
-    /// Volumes that must exist already.
-    pub external_volumes: Vec<String>,
+    /// Volumes that must exist already, each with its `FILE:LINE`.
+    pub external_volumes: BTreeMap<String, String>,
     /// By the name of the service. Its image is provisional until it is built.
     pub builds: BTreeMap<String, Build>,
     /// The services whose file leaves the order of updates to `apply`.

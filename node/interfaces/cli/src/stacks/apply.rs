@@ -322,7 +322,7 @@ impl Run<'_> {
         let mut names: BTreeSet<String> = mounts.map(|mount| mount.volume).collect();
         names.retain(|name| {
             let mut own = self.existing.iter().chain(&self.surplus);
-            !self.stack.external_volumes.contains(name)
+            !self.stack.external_volumes.contains_key(name)
                 && !own.any(|old| old.spec.uses_volume(name, u32::MAX))
         });
         for name in names {
@@ -343,10 +343,18 @@ impl Run<'_> {
 
     /// Checks that the volumes and secrets exist that the file does not define.
     async fn check_external(&self, specs: &[Spec]) -> Result<(), Error> {
-        for name in &self.stack.external_volumes {
-            self.remote
-                .send(Call::<ShowVolume>::new().with(&VOLUME, name.clone()))
-                .await?;
+        for (name, location) in &self.stack.external_volumes {
+            let call = Call::<ShowVolume>::new().with(&VOLUME, name.clone());
+            let found = self.remote.send(call).await;
+            if found
+                .as_ref()
+                .is_err_and(|error| error.code == Code::NotFound)
+            {
+                let message = format!("{location}: the external volume {name} does not exist");
+                let hint = format!("run `seaworthy volume create {name}`, or remove `external`");
+                return Err(error::Error::new(Code::NotFound, message).hint(hint).into());
+            }
+            found?;
         }
         let mut secrets: BTreeSet<&String> = specs.iter().flat_map(Spec::secret_names).collect();
         secrets.retain(|name| !self.stack.uploads.contains_key(*name));

@@ -72,8 +72,11 @@ pub(super) fn top_level(root: &Node, report: &mut Report) -> BTreeMap<String, Mo
             None if is_external => dashed(&volume.name),
             None => report.full_name(&volume.name),
         };
+        let location = report.place(volume.line);
         if let Some(stack) = report.stack.as_mut().filter(|_| is_external) {
-            stack.external_volumes.push(mount.volume.clone());
+            stack
+                .external_volumes
+                .insert(mount.volume.clone(), location);
         }
         found.insert(volume.name.clone(), mount);
     }
