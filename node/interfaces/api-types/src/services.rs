@@ -52,6 +52,9 @@ pub struct ServiceInfo {
     pub tasks_by_state: BTreeMap<String, u64>,
     /// True when all tasks are up to date and no rollout, rebalance or removal is in progress.
     pub converged: bool,
+    /// Present from a task's third crash in a row until it has run for a while. Watches omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub crash_loop: Option<String>,
     /// True when the service was removed, but some of its tasks have not ended.
     pub removing: bool,
     /// True while replicas are moved for a better spread.

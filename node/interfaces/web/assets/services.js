@@ -25,7 +25,7 @@ const COLUMNS = [
   {
     name: "State",
     width: "minmax(9rem, 0.8fr)",
-    cell: (one) => html`<${State} state=${serviceState(one)} />`,
+    cell: (one) => html`<${State} state=${serviceState(one, state.health)} />`,
   },
   { name: "Version", width: "4.5rem", cell: (one) => one.version, class: "number", wide: true },
   {
@@ -71,7 +71,7 @@ export function Service({ name }) {
   const events = state.events.filter((event) => event.service_id === service.id).slice(0, 40);
   return html`
     <header class="page">
-      <h1>${name} <${State} state=${serviceState(service)} /></h1>
+      <h1>${name} <${State} state=${serviceState(service, state.health)} /></h1>
       <${ServiceActions} service=${service} />
     </header>
     <${Facts} facts=${[

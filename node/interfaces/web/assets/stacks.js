@@ -47,7 +47,7 @@ const SERVICE_COLUMNS = [
   {
     name: "State",
     width: "minmax(9rem, 0.8fr)",
-    cell: (one) => html`<${State} state=${serviceState(one)} />`,
+    cell: (one) => html`<${State} state=${serviceState(one, state.health)} />`,
     wide: true,
   },
   { name: "Ports", width: "minmax(0, 2fr)", cell: (one) => html`<${Ports} spec=${one.spec} />`, class: "links" },

@@ -6,6 +6,7 @@
 use crate::Api;
 use api_types::conditions::{ConditionKind as Kind, HealthCondition};
 use api_types::crash_loop::{CRASHES, CrashLoop, INTERVAL_MS_MAX};
+use api_types::services::ServiceInfo;
 use base::records::Event;
 use base::types::TaskId;
 use fleet::Fleet;
@@ -45,6 +46,25 @@ pub(crate) fn of_unresponsive_workers(
         Some(Kind::WorkerCrashLoop.of(name, format!("worker {name}: it is {found}")))
     });
     found.collect()
+}
+
+/// Sets [`ServiceInfo::crash_loop`].
+pub(crate) fn annotate(services: &mut [ServiceInfo], cluster: &ClusterState, api: &Api) {
+    // Reading a service that has never crashed must not scan the events.
+    let tasks = &cluster.fleet.view.tasks;
+    let has_crashed =
+        |task: &Task| task.restarting || task.restarted_ms.is_some() || task.state == State::Failed;
+    if !services
+        .iter()
+        .any(|info| tasks.of_service(info.id).any(has_crashed))
+    {
+        return;
+    }
+    for found in of_services(cluster, api.handle.log_time_ms()) {
+        if let Some(info) = services.iter_mut().find(|info| info.name == found.object) {
+            info.crash_loop = Some(found.message);
+        }
+    }
 }
 
 /// At most one condition for each service.

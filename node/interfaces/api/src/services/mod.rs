@@ -19,6 +19,7 @@ mod list_tests;
 pub(crate) mod tests;
 
 use crate::access::stacks::Visibility;
+use crate::cluster::crash_loops;
 use crate::server::lists::{has_label, is_called, page};
 use crate::server::reply::Reply;
 use crate::server::request::{ApiRequest, invalid, not_found};
@@ -264,8 +265,10 @@ pub(crate) async fn list(call: ApiRequest) -> Result<ServicesAnswer, Error> {
     let services = services
         .into_iter()
         .map(|service| service_info(&cluster.fleet, service));
+    let mut services = Vec::from_iter(services);
+    crash_loops::annotate(&mut services, &cluster, &call.api);
     Ok(ServicesAnswer {
-        services: services.collect(),
+        services,
         next_page,
         fresh,
     })
@@ -273,7 +276,8 @@ pub(crate) async fn list(call: ApiRequest) -> Result<ServicesAnswer, Error> {
 
 pub(crate) async fn show(call: ApiRequest) -> Result<Reply<ServiceAnswer>, Error> {
     let (cluster, fresh) = call.cluster().await?;
-    let service = service_info(&cluster.fleet, find(&cluster, &call.required(&SERVICE))?);
+    let mut service = service_info(&cluster.fleet, find(&cluster, &call.required(&SERVICE))?);
+    crash_loops::annotate(std::slice::from_mut(&mut service), &cluster, &call.api);
     let (id, version) = (service.id, service.version);
     Ok(Reply::new(ServiceAnswer { service, fresh }).etag(ETag { id, version }))
 }

@@ -53,6 +53,7 @@ pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
             && rollout.phase != Phase::Paused
             && (is_scheduled
                 || updated == unfinished && updated + counts.completed == counts.desired),
+        crash_loop: None,
         removing: service.removing,
         rebalancing: service.rebalancing,
         rollout: RolloutInfo {

@@ -571,10 +571,11 @@ fn state_text(service: &ServiceInfo) -> &'static str {
         _ if service.rebalancing => "rebalancing",
         _ if service.spec.schedule.is_some() => "scheduled",
         _ if service.spec.builtin.is_some() => "built-in",
-        _ if service.converged => "converged",
+        _ if service.converged && service.crash_loop.is_none() => "converged",
         Phase::Running | Phase::Paused | Phase::RollingBack => {
             phase(service.rollout.phase).unwrap_or("converging")
         }
+        _ if service.crash_loop.is_some() => "crash loop",
         _ => "converging",
     }
 }
