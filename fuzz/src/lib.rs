@@ -26,6 +26,7 @@ pub type Target = (&'static str, fn(&[u8]) -> bool);
 
 pub const TARGETS: &[Target] = &[
     ("backups", disk::backups),
+    ("balancer", wire::balancer),
     ("compose", text::compose),
     ("config", text::config),
     ("dns", wire::dns),

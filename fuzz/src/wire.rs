@@ -101,3 +101,19 @@ fn round_trip<M: Message + Default + PartialEq>(message: &M) {
         "a message survives a round trip"
     );
 }
+
+/// A PROXY protocol header. Reading it is bounded, and consumes no byte of the client.
+pub fn balancer(input: &[u8]) -> bool {
+    use proxy::proxy_protocol::{HEADER_BYTES_MAX, read};
+    let mut rest = input;
+    let is_valid = crate::RUNTIME.block_on(read(&mut rest)).is_ok();
+    let header = &input[..input.len() - rest.len()];
+    assert!(header.len() <= HEADER_BYTES_MAX);
+    if is_valid && header.starts_with(b"PROXY") {
+        assert!(header.len() <= 107 && header.ends_with(b"\r\n"));
+    } else if is_valid {
+        let length = u16::from_be_bytes([header[14], header[15]]);
+        assert_eq!(header.len(), 16 + usize::from(length));
+    }
+    is_valid
+}

@@ -10,9 +10,11 @@ use fleet::Fleet;
 use scheduler::model::{Service, Status, Task};
 use service::builtin::Builtin;
 use service::spec::{Mode, Traffic};
+use service::status::Availability;
 use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 use worker_protocol::assignment::{SealedSecret, port_map};
+use worker_protocol::balancer::Balancer;
 use worker_protocol::{Endpoint, EndpointsAnswer, ServiceEndpoints};
 
 /// Tasks of a service that one worker learns. Of a larger service, each worker learns another part.
@@ -21,6 +23,9 @@ const TASKS_MAX: usize = 256;
 /// The services that may have ports, with the entry at which each was seen to change.
 #[derive(Debug, Default)]
 pub struct Endpoints {
+    balancer: Option<Balancer>,
+    /// The drained workers, if there is a load balancer.
+    drained: BTreeSet<WorkerId>,
     services: BTreeMap<ServiceId, (u64, ServiceEndpoints)>,
     /// The hosts of the workers, and the entry at which they were seen to change.
     workers: (u64, BTreeMap<WorkerId, String>),
@@ -52,6 +57,7 @@ impl Endpoints {
         let registered = &cluster.fleet.worker_details;
         self.synced
             .retain(|worker, _| registered.contains_key(worker));
+        self.update_balancer(cluster);
         let mut before = std::mem::take(&mut self.services);
         for service in cluster.fleet.view.services.values() {
             if service.removing || !service.current.spec.is_reachable() {
@@ -98,6 +104,19 @@ impl Endpoints {
         self.index = cluster.index;
     }
 
+    fn update_balancer(&mut self, cluster: &ClusterState) {
+        let balancer = cluster.fleet.balancer.as_deref();
+        let workers = balancer
+            .iter()
+            .flat_map(|_| cluster.fleet.view.workers.values());
+        let drained = workers.filter(|worker| worker.availability == Availability::Drain);
+        let drained = BTreeSet::from_iter(drained.map(|worker| worker.id));
+        if self.balancer.as_ref() != balancer || self.drained != drained {
+            (self.balancer, self.drained) = (balancer.cloned(), drained);
+            self.changed = cluster.index;
+        }
+    }
+
     /// What `worker` lacks if it has the state at the entry `after`; none if it lacks nothing.
     pub fn newer(&mut self, worker: WorkerId, after: u64) -> Option<EndpointsAnswer> {
         if after > self.index {
@@ -113,6 +132,8 @@ impl Endpoints {
         let changed = self.services.values().filter(|(at, _)| *at > after);
         Some(EndpointsAnswer {
             index: self.index,
+            balancer: self.balancer.clone(),
+            is_drained: self.drained.contains(&worker),
             changed: changed.map(|(_, service)| part(service, worker)).collect(),
             services: self.services.keys().copied().collect(),
             workers: (self.workers.0 > after).then(|| self.workers.1.clone()),

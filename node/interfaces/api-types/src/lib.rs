@@ -18,6 +18,7 @@
 
 pub mod access;
 pub mod backup;
+pub mod balancer;
 pub mod brokers;
 pub mod call;
 pub mod changes;

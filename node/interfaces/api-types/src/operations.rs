@@ -20,6 +20,7 @@
 
 use crate::access::*;
 use crate::backup::*;
+use crate::balancer::{BalancerRequest, BalancerResponse};
 use crate::brokers::{BrokersAnswer, RebalanceAnswer, RebalanceRequest};
 use crate::changes::ChangesRequest;
 use crate::cluster::*;

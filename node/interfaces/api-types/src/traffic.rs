@@ -96,6 +96,9 @@ pub struct ServiceTraffic {
 /// What the proxy of one worker has forwarded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WorkerTraffic {
+    /// Open connections to published ports and routes.
+    #[serde(default, skip_serializing_if = "service::is_default")]
+    pub connections: usize,
     pub services: Vec<ServiceTraffic>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unbound: Vec<UnboundPort>,

@@ -68,6 +68,7 @@ impl Fleet {
                 self.set_acme_host(*term, host, status.as_ref(), at)
             }
             Command::DegradationSet { level } => self.set_degradation(*level, at),
+            Command::BalancerSet { balancer } => self.set_balancer(balancer.as_ref(), at),
             Command::FeatureSet {
                 name,
                 is_category,

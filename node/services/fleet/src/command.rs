@@ -83,6 +83,11 @@ pub enum Command {
     DegradationSet {
         level: service::policy::DegradationLevel,
     },
+    /// Sets or removes the settings for an external load balancer.
+    BalancerSet {
+        #[serde(default, deserialize_with = "base::tolerant::read")]
+        balancer: Option<worker_protocol::balancer::Balancer>,
+    },
     /// Switches a feature or a category on or off.
     FeatureSet {
         name: String,
@@ -249,7 +254,7 @@ enum OnlyServiceCreate {
 #[derive(Deserialize)]
 struct NewFields {
     #[serde(rename = "type")]
-    _type: HasNewFields,
+    kind: HasNewFields,
     stack: Option<String>,
     #[serde(default)]
     needs_new_id: bool,
@@ -260,6 +265,7 @@ struct NewFields {
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum HasNewFields {
+    BalancerSet,
     ServiceCreate,
     ServicePut,
     WorkerRegister,
@@ -309,6 +315,10 @@ impl Command {
                 NewFields { stack: Some(_), .. }
                 | NewFields {
                     is_reachable: Some(_),
+                    ..
+                }
+                | NewFields {
+                    kind: HasNewFields::BalancerSet,
                     ..
                 }
                 | NewFields {

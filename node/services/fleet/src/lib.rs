@@ -67,6 +67,7 @@ pub struct Fleet {
     pub specs: PersistentMap<(ServiceId, u64), Arc<Spec>>,
     /// Secrets, by name. Ciphertext only.
     pub secrets: PersistentMap<String, secret::Secret>,
+    pub balancer: Option<Arc<worker_protocol::balancer::Balancer>>,
     pub acme: acme::Acme,
     pub switches: Arc<switches::Switches>,
     /// The objects that recent commands have touched.

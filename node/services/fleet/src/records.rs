@@ -32,6 +32,7 @@ pub enum Key {
     Volume(String),
     Secret(String),
     Removed(WorkerId),
+    Balancer,
     Switches,
     AcmeAccount,
     AcmeHost(String),
@@ -43,6 +44,11 @@ struct WithDetails<T, D> {
     object: T,
     details: D,
 }
+
+#[derive(Deserialize)]
+struct StoredBalancer(
+    #[serde(deserialize_with = "base::tolerant::read")] worker_protocol::balancer::Balancer,
+);
 
 fn with_details<T: Serialize, D: Serialize>(
     object: Option<&T>,
@@ -86,6 +92,10 @@ impl Fleet {
                 let id = WorkerId(record.id());
                 self.view.removed.insert(id, record.read()?);
             }
+            (SWITCHES, 1) => {
+                let StoredBalancer(balancer) = record.read()?;
+                self.balancer = Some(Arc::new(balancer));
+            }
             (ACME, 0) => self.acme.thumbprint = Some(record.read()?),
             (ACME, _) => _ = self.acme.hosts.insert(record.name()?, record.read()?),
             (SWITCHES, 0) => self.switches = Arc::new(record.read()?),
@@ -125,6 +135,10 @@ impl Fleet {
                 Key::Removed(id) => (
                     key(REMOVED, &[id.0], &[]),
                     self.view.removed.get(id).map(write),
+                ),
+                Key::Balancer => (
+                    key(SWITCHES, &[], b"b"),
+                    self.balancer.as_deref().map(write),
                 ),
                 Key::AcmeAccount => (
                     key(ACME, &[], &[]),

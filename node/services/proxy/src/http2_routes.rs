@@ -106,6 +106,7 @@ pub(crate) async fn serve(client: Client, stream: Stream) -> Result<(), Error> {
         tokio::select! {
             biased; // Requests that were reset end before new ones begin.
             () = proxy.draining.cancelled(), if refuses_from.is_none() => quiet.clear(),
+            () = proxy.closing(), if refuses_from.is_none() => quiet.clear(),
             () = quiet.passed() => if refuses_from.is_some() {
                 return Ok(());
             },
@@ -153,7 +154,7 @@ impl Relay {
         let sending = async {
             let (host, mut call) = self.client.begin(&head)?;
             self.client.admit(&mut call).await?;
-            self.rewrite(&mut head, host)?;
+            Self::rewrite(&call, &mut head, host)?;
             Ok((self.send(&call, &head, has_body).await?, call))
         };
         let (mut sent, mut call) = tokio::select! {
@@ -180,11 +181,11 @@ impl Relay {
     }
 
     /// Makes the head that the task gets.
-    fn rewrite(&self, head: &mut Parts, host: Authority) -> Result<(), Refusal> {
+    fn rewrite(call: &Call, head: &mut Parts, host: Authority) -> Result<(), Refusal> {
         // In HTTP/2 its only value is `trailers`, which some servers of gRPC require.
         let te = head.headers.remove(TE);
         http_headers::remove_hop_by_hop(&mut head.headers);
-        self.client.set_origin(head, &host);
+        call.set_origin(head, &host);
         head.headers.remove(HOST);
         head.headers.extend(te.map(|te| (TE, te)));
         let path = head.uri.path_and_query().ok_or(BAD_PATH)?.clone();

@@ -6,9 +6,10 @@
 
 use crate::addresses::client_of;
 use crate::admission::{Admitted, Refused};
+use crate::balancer::{self, Origin};
 use crate::callers::Caller;
 use crate::connection::{self, ConnectionGuard};
-use crate::listener::{Proxy, Shared};
+use crate::listener::{CLOSING_IDLE_MAX, Proxy, Shared};
 use crate::measured::Measured;
 use crate::metered::Metered;
 use crate::outcomes::SwitchedOff;
@@ -16,7 +17,7 @@ use crate::outlier::Sample;
 use crate::pool::Target;
 use crate::response_time::{AskOnDrop, ResponseTime};
 use crate::retry::{Failure, Tries};
-use crate::{acme, http_headers, http2_routes, probe, tls};
+use crate::{Stage, acme, http_headers, http2_routes, probe, tls};
 use ::tls::first_bytes::FirstBytes;
 use base::sync::lock;
 use base::types::{ServiceId, TaskId};
@@ -39,6 +40,7 @@ use service::policy::Feature;
 use service::spec::Traffic;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -139,11 +141,16 @@ pub(crate) struct Call {
     /// Whether a task has responded with a status below 500.
     pub(crate) is_served: bool,
     class: Class,
+    origin: Origin,
     /// Its place within the limits of the service.
     admitted: Option<Admitted>,
 }
 
 impl Call {
+    pub(crate) fn set_origin(&self, head: &mut Parts, host: &Authority) {
+        http_headers::set_origin(head, host, &self.origin.peer, self.origin.is_tls);
+    }
+
     /// The limit of the service for the time until a response begins.
     pub(crate) fn response_max(&self) -> Option<Duration> {
         self.traffic.timeouts.response_ms.map(Duration::from_millis)
@@ -162,7 +169,13 @@ impl Drop for Call {
 }
 
 /// Serves a connection until it ends or is idle for too long.
-pub(crate) async fn serve(proxy: Proxy, port: u16, is_tls: bool, accepted: Accepted) {
+pub(crate) async fn serve(
+    proxy: Proxy,
+    port: u16,
+    is_tls: bool,
+    caller: Caller,
+    accepted: Accepted,
+) {
     let moved = Arc::new(AtomicBool::new(true));
     let mark = Arc::clone(&moved);
     let stream = Box::new(Metered {
@@ -177,7 +190,7 @@ pub(crate) async fn serve(proxy: Proxy, port: u16, is_tls: bool, accepted: Accep
     let client = Client {
         proxy: proxy.clone(),
         port,
-        caller: proxy.table().caller_at(&accepted.peer),
+        caller,
         peer: accepted.peer,
         certificate: None,
         state: Mutex::default(),
@@ -219,7 +232,17 @@ impl Client {
             .preserve_header_case(true)
             .auto_date_header(false)
             .serve_connection(TokioIo::new(stream), service);
-        let serving: BoxFuture<'static, hyper::Result<()>> = Box::pin(serving.with_upgrades());
+        let (mut serving, proxy) = (Box::pin(serving.with_upgrades()), client.proxy.clone());
+        let mut closing = Box::pin(futures::FutureExt::fuse(async move {
+            proxy.closing().await;
+            proxy.clock.sleep(CLOSING_IDLE_MAX).await;
+        }));
+        let serving: BoxFuture<'static, hyper::Result<()>> = Box::pin(poll_fn(move |context| {
+            if closing.as_mut().poll(context).is_ready() {
+                serving.as_mut().graceful_shutdown();
+            }
+            serving.as_mut().poll(context)
+        }));
         serving.await?;
         let upgrade = lock(&client.state).upgrade.take();
         let upstream = lock(&client.state).upstream.take();
@@ -237,7 +260,9 @@ impl Client {
     async fn respond(&self, request: Request<Incoming>) -> Response<Body> {
         let mut response = self.forward(request).await.unwrap_or_else(refuse);
         // Closing an idle connection instead could cross the client's next request.
-        if self.proxy.draining.is_cancelled() && !response.status().is_informational() {
+        let is_last =
+            self.proxy.draining.is_cancelled() || self.proxy.table().stage != Stage::Serving;
+        if is_last && !response.status().is_informational() {
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(CONNECTION, close);
         }
@@ -256,7 +281,7 @@ impl Client {
         self.admit(&mut call).await?;
         let admitted = call.admitted.take();
         let is_websocket = http_headers::remove_hop_by_hop(&mut head.headers);
-        self.set_origin(&mut head, &host);
+        call.set_origin(&mut head, &host);
         let mut response = self.send(&call, head, body).await?;
         let is_agreed = http_headers::remove_hop_by_hop(response.headers_mut());
         *response.version_mut() = Version::HTTP_11;
@@ -298,6 +323,10 @@ impl Client {
             SwitchedOff::Feature => FEATURE_OFF,
         })?;
         let traffic = *shared.pool().limits();
+        let origin = Origin {
+            peer: self.peer.clone(),
+            is_tls: self.certificate.is_some(),
+        };
         // Counts also if the client gives up, and this value is dropped.
         let call = Call {
             shared,
@@ -307,6 +336,7 @@ impl Client {
             measured,
             is_served: false,
             class,
+            origin: balancer::resolve(&self.proxy.table(), origin, &head.headers),
             admitted: None,
         };
         Ok((host, call))
@@ -316,7 +346,7 @@ impl Client {
     pub(crate) async fn admit(&self, call: &mut Call) -> Result<(), Refusal> {
         let (clock, limits) = (&self.proxy.clock, &self.proxy.limits);
         let queue_max = limits.queue_max(&call.traffic.timeouts);
-        let (admission, from) = (&call.shared.admission, client_of(&self.peer));
+        let (admission, from) = (&call.shared.admission, client_of(&call.origin.peer));
         let entered = admission
             .enter_from(from, clock, call.class, queue_max)
             .await;
@@ -325,10 +355,6 @@ impl Client {
             Refused::Shed => SHED,
         })?);
         Ok(())
-    }
-
-    pub(crate) fn set_origin(&self, head: &mut Parts, host: &Authority) {
-        http_headers::set_origin(head, host, &self.peer, self.certificate.is_some());
     }
 
     fn route(

@@ -25,6 +25,8 @@
 //! `tls` with `acme`. [`tunnel`] leads to the containers of other workers. `routing` checks which
 //! tasks an alias leads to.
 //!
+//! `balancer` and [`proxy_protocol`] serve an external load balancer.
+//!
 //! `measured` follows each call for [`outcomes`]: whether the policy of its service lets it in, its
 //! latency, and the error budget, with `sliding`.
 //!
@@ -37,6 +39,7 @@
 mod acme;
 mod addresses;
 pub mod admission;
+mod balancer;
 pub mod breaker;
 mod builtin;
 pub mod callers;
@@ -52,6 +55,7 @@ pub mod outcomes;
 pub mod outlier;
 pub mod pool;
 mod probe;
+pub mod proxy_protocol;
 pub mod rate;
 mod response_time;
 pub mod retry;
@@ -66,9 +70,11 @@ pub mod tunnel;
 pub use addresses::{Addresses, Counted};
 pub use connection::allowed_ips;
 pub use listener::{Limits, Proxy};
-pub use table::{Backend, Named, Service, Table, WorkerState};
+pub use table::{Backend, Named, Service, Stage, Table, WorkerState};
 pub use tls::Certificate;
 
+#[cfg(test)]
+mod balancer_tests;
 #[cfg(test)]
 mod http2_tests;
 #[cfg(test)]

@@ -8,9 +8,9 @@ use crate::outcomes::Outcomes;
 use crate::pool::{Pool, Target};
 use crate::probe::Verdict;
 use crate::routing::{self, Passing};
-use crate::table::{Frontend, Named, Service, Table};
+use crate::table::{Frontend, Named, Service, Stage, Table};
 use crate::tunnel::Tunnels;
-use crate::{connection, http_routes};
+use crate::{balancer, connection, http_routes, proxy_protocol};
 use api_types::traffic::ServiceTraffic;
 use base::sync::lock;
 use base::types::{ServiceId, TaskId};
@@ -36,6 +36,10 @@ const CONNECTIONS_MAX: usize = 16_384;
 
 /// [`Limits::idle_max`] between services: pools keep connections to databases for hours.
 const NAMED_IDLE_MAX: Duration = Duration::from_secs(24 * 3_600);
+
+/// In [`Stage::Closing`], the time after which a connection without a request is closed. Closing
+/// it at once could cross the next request of a busy client.
+pub(crate) const CLOSING_IDLE_MAX: Duration = Duration::from_millis(500);
 
 /// Limits of the proxy.
 #[derive(Clone, Debug)]
@@ -191,6 +195,12 @@ pub struct Proxy {
     services: Services,
     /// Cancelled when no more tables follow.
     pub(crate) draining: CancellationToken,
+    /// Whether the stage is [`Stage::Closing`]. Waiting for it does not wake with each table.
+    is_closing: watch::Sender<bool>,
+    /// Has a receiver for each connection to a published port or a route.
+    connections: watch::Sender<()>,
+    /// Connections that were closed before they were served.
+    rejected: Arc<AtomicU64>,
     /// For pauses between attempts.
     pub(crate) rng: Arc<Mutex<ChaCha8Rng>>,
 }
@@ -215,6 +225,9 @@ impl Proxy {
             problems: Arc::default(),
             services: Arc::default(),
             draining: CancellationToken::new(),
+            is_closing: watch::Sender::default(),
+            connections: watch::Sender::default(),
+            rejected: Arc::default(),
             rng: Arc::new(Mutex::new(env.rngs.stream("proxy"))),
         }
     }
@@ -281,6 +294,17 @@ impl Proxy {
         &self.tunnels
     }
 
+    /// The number of open connections to published ports and routes.
+    pub fn connections(&self) -> usize {
+        self.connections.receiver_count()
+    }
+
+    /// Completes in [`Stage::Closing`].
+    pub(crate) async fn closing(&self) {
+        let mut is_closing = self.is_closing.subscribe();
+        is_closing.wait_for(|is_closing| *is_closing).await.ok();
+    }
+
     /// Each table that takes effect.
     pub fn tables(&self) -> watch::Receiver<Arc<Table>> {
         self.table.subscribe()
@@ -328,6 +352,9 @@ impl Proxy {
             shared.update(service, self.clock.now());
         }
         self.table.send_replace(Arc::clone(table));
+        let is_closing = table.stage == Stage::Closing;
+        self.is_closing
+            .send_if_modified(|was| std::mem::replace(was, is_closing) != is_closing);
         let wanted = table.frontends(&self.host);
         ports.retain(|port, _| wanted.contains_key(port));
         lock(&self.problems).retain(|port, _| wanted.contains_key(port));
@@ -366,40 +393,78 @@ impl Proxy {
         });
         let mut listener =
             LimitedListener::new(self.listen(&address).await, places, self.clock.clone());
-        let mut refused = 0_u64;
         loop {
             match listener.accept().await {
                 Ok(accepted) => {
-                    // As in `adopt`. The upstreams of all tasks come from one address.
-                    let client = client_of(&accepted.peer).filter(|_| !is_for_tasks);
-                    let free = self.places.available_permits() + 1;
-                    let count = client.map(|client| self.clients.add(client, free));
-                    if let Some(None) = count {
-                        refused += 1;
-                        if refused.is_power_of_two() {
-                            tracing::warn!(
-                                from = accepted.peer,
-                                "a client has its share of this worker's connections: closing further ones"
-                            );
-                        }
-                        continue;
-                    }
-                    let handling = self.clone().handle(frontends.borrow().clone(), accepted);
-                    self.tasks.spawn_unfinished(async move {
-                        handling.await;
-                        drop(count);
-                    });
+                    let frontend = frontends.borrow().clone();
+                    self.accept(frontend, address.1, accepted);
                 }
                 Err(error) => tracing::debug!(?address, %error, "cannot accept a connection"),
             }
         }
     }
 
-    async fn handle(self, frontend: Frontend, accepted: Accepted) {
+    /// Starts to serve a connection, unless its client has too many.
+    fn accept(&self, frontend: Frontend, port: u16, mut accepted: Accepted) {
+        let (this, table) = (self.clone(), self.table());
+        // Not from the header: a client of a load balancer may have the address of a container.
+        let caller = table.caller_at(&accepted.peer);
+        if !frontend.is_public() || !balancer::sends_header(&table, &accepted.peer, port) {
+            return self.spawn_handler(frontend, caller, accepted);
+        }
+        self.tasks.spawn_unfinished(async move {
+            let reading = proxy_protocol::read(&mut accepted.stream);
+            let Ok(Ok(client)) = this.clock.timeout(balancer::HEADER_TIMEOUT, reading).await else {
+                let why = "closing a connection without a valid PROXY header: see `seaworthy cluster balancer`";
+                return this.log_rejected(&accepted.peer, why);
+            };
+            if let Some(mut client) = client {
+                client.set_ip(client.ip().to_canonical());
+                accepted.peer = client.to_string();
+            }
+            this.spawn_handler(frontend, caller, accepted);
+        });
+    }
+
+    fn spawn_handler(&self, frontend: Frontend, caller: Caller, accepted: Accepted) {
+        // As in `adopt`. The upstreams of all tasks come from one address, and so do all clients
+        // of an HTTP proxy.
+        let is_shared = matches!(frontend, Frontend::Named(..))
+            || balancer::is_trusted(&self.table(), &accepted.peer);
+        let client = client_of(&accepted.peer).filter(|_| !is_shared);
+        let free = self.places.available_permits() + 1;
+        let count = client.map(|client| self.clients.add(client, free));
+        if let Some(None) = count {
+            let why = "a client has its share of this worker's connections: closing further ones";
+            return self.log_rejected(&accepted.peer, why);
+        }
+        let open = frontend.is_public().then(|| self.connections.subscribe());
+        let handling = self.clone().handle(frontend, caller, accepted);
+        self.tasks.spawn_unfinished(async move {
+            handling.await;
+            drop((count, open));
+        });
+    }
+
+    /// Logs only now and then, however often clients try.
+    fn log_rejected(&self, from: &str, why: &str) {
+        if (self.rejected.fetch_add(1, Ordering::Relaxed) + 1).is_power_of_two() {
+            tracing::warn!(from, "{why}");
+        }
+    }
+
+    async fn handle(self, frontend: Frontend, caller: Caller, accepted: Accepted) {
         match frontend {
+            Frontend::Health => {
+                let serving = Box::pin(balancer::serve_health(&self, accepted.stream));
+                // Load balancers often reset the connection of a check.
+                self.clock
+                    .timeout(balancer::HEADER_TIMEOUT, serving)
+                    .await
+                    .ok();
+            }
             Frontend::Published(id, port) => {
                 if let Some(shared) = self.service(id) {
-                    let caller = self.table().caller_at(&accepted.peer);
                     let (from, target) = (client_of(&accepted.peer), Target::any(port));
                     connection::forward(self, shared, caller, from, target, None, accepted.stream)
                         .await;
@@ -410,7 +475,7 @@ impl Proxy {
                     .await;
             }
             Frontend::Routes { port, is_tls } => {
-                Box::pin(http_routes::serve(self, port, is_tls, accepted)).await;
+                Box::pin(http_routes::serve(self, port, is_tls, caller, accepted)).await;
             }
         }
     }

@@ -24,6 +24,8 @@ pub const CHECKED_MARK: char = '@';
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
     pub worker: WorkerState,
+    pub stage: Stage,
+    pub balancer: Option<api_types::balancer::Balancer>,
     pub services: BTreeMap<ServiceId, Service>,
     /// Loopback ports on which tasks of this machine call services. Each belongs to one task, and
     /// has the service of that task.
@@ -52,6 +54,18 @@ pub enum WorkerState {
     Removed,
 }
 
+/// How far the machine has come in sending its clients to other machines.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stage {
+    #[default]
+    Serving,
+    /// Health checks fail, and each HTTP/1 response closes its connection.
+    Leaving,
+    /// Idle connections are closed, too. Whoever owns the listeners ignores new connection
+    /// attempts: clients retransmit them, and so reach the next holder of a floating IP.
+    Closing,
+}
+
 /// A port of a service, as a caller names it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Named {
@@ -65,6 +79,8 @@ pub struct Named {
 /// What a listener does with its connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Frontend {
+    /// Answers a load balancer's health checks.
+    Health,
     /// Forwards them to this target.
     Published(ServiceId, u16),
     /// An upstream of a task of this service.
@@ -73,6 +89,13 @@ pub(crate) enum Frontend {
         port: u16,
         is_tls: bool,
     },
+}
+
+impl Frontend {
+    /// Whether it leads clients outside to a service.
+    pub(crate) fn is_public(&self) -> bool {
+        matches!(self, Frontend::Published(..) | Frontend::Routes { .. })
+    }
 }
 
 /// A service that may have ports.
@@ -305,6 +328,15 @@ impl Table {
         all.map(|(host, port)| format!("{host}:{port}")).collect()
     }
 
+    /// Those of [`Table::addresses`] that are published ports or serve routes.
+    pub fn public_addresses(&self, host: &str) -> Vec<String> {
+        let all = self.frontends(host).into_iter();
+        let public = all.filter(|(_, frontend)| frontend.is_public());
+        public
+            .map(|((host, port), _)| format!("{host}:{port}"))
+            .collect()
+    }
+
     /// Who connects from this address.
     pub(crate) fn caller(&self, address: IpAddr) -> Caller {
         self.containers.get(&address.to_canonical()).copied()
@@ -357,6 +389,9 @@ impl Table {
         let mut add = |host: &str, port: u16, frontend| {
             all.entry((host.to_owned(), port)).or_insert(frontend);
         };
+        if let Some(balancer) = &self.balancer {
+            add(host, balancer.health_port, Frontend::Health);
+        }
         for (id, service) in &self.services {
             for (port, target) in &service.ports {
                 let host = service.publish_host(*port, host);

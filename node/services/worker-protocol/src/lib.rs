@@ -10,6 +10,7 @@
 //! Plain data: no scheduler, no state, no network.
 
 pub mod assignment;
+pub mod balancer;
 pub mod image_source;
 pub mod image_upload;
 pub mod preparation;
@@ -236,6 +237,16 @@ pub struct EndpointsAnswer {
     pub changed: Vec<ServiceEndpoints>,
     /// All services that may have ports. A service that is missing here was removed.
     pub services: Vec<ServiceId>,
+    /// The external load balancer. None: there is none.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "base::tolerant::read"
+    )]
+    pub balancer: Option<balancer::Balancer>,
+    /// Whether there is a load balancer, and this worker is drained.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_drained: bool,
     /// The hosts of all workers, which may connect to containers. None: unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workers: Option<BTreeMap<WorkerId, String>>,

@@ -24,6 +24,7 @@ use crate::snapshot::writers::Writers;
 use crate::task::types::{Timing, millis};
 use crate::traffic::budgets::{Budgets, Histories};
 use crate::traffic::certificates::Certificates;
+use crate::traffic::departure::Departure;
 use crate::traffic::peers::{Asker, HEARTBEATS_MISSED, Responder};
 use crate::traffic::ports::TaskPorts;
 use crate::traffic::proxy_handle::ProxyHandle;
@@ -87,6 +88,7 @@ pub struct RunningWorker {
     executor: Arc<dyn Executor>,
     proxy: Arc<dyn ProxyHandle>,
     budgets: Arc<Budgets>,
+    departure: Departure,
     clock: Clock,
     tasks: TaskGroup,
     /// Cancelled when the worker must stop.
@@ -273,11 +275,18 @@ fn begin(
         histories: opening.budgets.into(),
     });
     tasks.spawn(Arc::clone(&budgets).save_repeatedly());
+    let departure = Departure {
+        clock: env.clock.clone(),
+        catalog: known.clone(),
+        proxy: Arc::clone(&proxy),
+        stage: watch::Sender::default(),
+    };
     let certificates = Certificates::new(Arc::clone(&opening.pair));
     tasks.spawn(traffic::make_tables(
         known.clone(),
         healthy,
         taken_out,
+        departure.stage.subscribe(),
         certificates,
         config.reserved_ports.clone(),
         tables,
@@ -401,6 +410,7 @@ fn begin(
         executor,
         proxy,
         budgets,
+        departure,
         clock: env.clock.clone(),
         tasks,
         stop,
@@ -453,8 +463,13 @@ impl RunningWorker {
 
     /// Announces that the machine shuts down, and waits until the tasks that can move have been
     /// replaced. Gives up after `limit`, and sooner if no leader responds. The worker gets no more
-    /// tasks, so [`RunningWorker::stop_with_tasks`] must follow.
+    /// tasks, so [`RunningWorker::stop_with_tasks`] must follow. Clients are sent to other
+    /// machines meanwhile, which can take longer than `limit`.
     pub async fn hand_over(&self, limit: Duration) {
+        self.departure.run(self.move_tasks(limit)).await;
+    }
+
+    async fn move_tasks(&self, limit: Duration) {
         let status = self.status().await;
         if !status.is_some_and(|status| status.connection.registered) {
             return;

@@ -39,6 +39,12 @@ macro_rules! cluster_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns hashes of this manager's replica of a partition.
     VerifyReplica: POST "/v1/cluster/verify/replica" (Json<ReplicaRequest>) -> Json<ReplicaAnswer>,
         Node, Admin, [], [NoLeader, Timeout, ShuttingDown, Poisoned];
+    /// Returns the settings for an external load balancer.
+    ShowBalancer: GET "/v1/cluster/balancer" -> Json<BalancerResponse>,
+        Read, Read, [], [];
+    /// Sets the health port for an external load balancer, and who may name a client's address.
+    SetBalancer: PUT "/v1/cluster/balancer" (Json<BalancerRequest>) -> Json<WriteHeader>,
+        Write, Admin, [], [Conflict];
     /// Returns the settings of automatic repair, and the repair in progress.
     ShowRepair: GET "/v1/cluster/repair" -> Json<RepairAnswer>,
         Read, Read, [], [];

@@ -56,6 +56,17 @@ pub(crate) fn check_free(spec: &Spec, api: &Api) -> Result<(), Error> {
     check_task_ports(spec, &cluster.fleet)
 }
 
+/// Refuses a port for a load balancer's health checks on which a node listens.
+pub(crate) fn check_health_port(port: u16, api: &Api) -> Result<(), Error> {
+    for (address, _) in listeners(&api.handle.cluster(), api) {
+        if split(&address).is_some_and(|(_, used)| used == port) {
+            let message = format!("the health port is in use: Seaworthy listens on {address}");
+            return Err(Error::new(Code::InvalidArgument, message).hint("choose another port"));
+        }
+    }
+    Ok(())
+}
+
 /// Refuses a built-in service whose port no manager has.
 fn check_builtin(spec: &Spec, cluster: &ClusterState, api: &Api) -> Result<(), Error> {
     let protocol = match spec.builtin {

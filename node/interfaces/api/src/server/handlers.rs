@@ -233,6 +233,8 @@ handlers! {
     ShowLinks => crate::cluster::repair::links,
     VerifyState => crate::cluster::repair::verify,
     VerifyReplica => crate::cluster::repair::verify_replica,
+    ShowBalancer => crate::traffic::balancer::show,
+    SetBalancer => crate::traffic::balancer::set,
     ShowRepair => crate::cluster::repair::show,
     SetRepair => crate::cluster::repair::set,
     SetWebhook => crate::webhooks::set,

@@ -1,5 +1,6 @@
 //! The connections to services and their callers, as the proxies of all workers have counted them.
 
+pub(crate) mod balancer;
 pub(crate) mod breakers;
 pub(crate) mod certificates;
 mod closed_ports;

@@ -227,6 +227,11 @@ records. Tasks, leases and reads go on, and tasks that fail are replaced.")]
         #[arg(long = "for", value_name = "TIME", value_parser = nonzero_duration)]
         ttl: Option<Duration>,
     },
+    /// Show or set the health port and the trusted addresses of an external load balancer
+    Balancer {
+        #[command(subcommand)]
+        verb: Option<crate::traffic::balancer::Verb>,
+    },
     /// Show or set the degradation level: services of lower classes refuse calls
     Degradation(crate::traffic::args::Degradation),
     /// Replace the key that encrypts secrets, and the certificate authority

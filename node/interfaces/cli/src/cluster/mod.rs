@@ -74,6 +74,7 @@ pub async fn run(
         Cluster::Auth { mode } => crate::access::auth(mode, remote).await?,
         Cluster::Ca => crate::access::authority(remote).await?,
         Cluster::ReadOnly { mode, ttl } => crate::access::read_only(mode, ttl, remote).await?,
+        Cluster::Balancer { verb } => crate::traffic::balancer::run(verb, remote).await?,
         Cluster::Degradation(options) => {
             crate::traffic::switches::degradation(options, remote).await?
         }

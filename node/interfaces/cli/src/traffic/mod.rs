@@ -1,6 +1,7 @@
 //! `service traffic`.
 
 pub mod args;
+pub mod balancer;
 pub(crate) mod flags;
 mod reset;
 mod slo_output;

@@ -107,6 +107,9 @@ impl Fleet {
         if spec.ports.is_empty() && spec.routes.is_empty() || self.view.is_suspended {
             return Ok(());
         }
+        if let Some(balancer) = &self.balancer {
+            super::traffic::check_health_port(balancer, spec)?;
+        }
         let others = self.view.services.values();
         for other in others.filter(|other| !other.removing && other.current.spec.name != spec.name)
         {

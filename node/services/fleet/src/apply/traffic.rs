@@ -14,6 +14,7 @@ use service::policy::DegradationLevel;
 use service::spec::OnFailure;
 use service::status::{AdmittedShare, Phase};
 use std::sync::Arc;
+use worker_protocol::balancer::Balancer;
 
 impl Fleet {
     pub(super) fn admit_calls(
@@ -172,6 +173,30 @@ impl Fleet {
         Ok(CommandResult::Nothing)
     }
 
+    pub(super) fn set_balancer(
+        &mut self,
+        balancer: Option<&Balancer>,
+        at: EntryContext,
+    ) -> Result<CommandResult, Refused> {
+        if self.balancer.as_deref() == balancer {
+            return Ok(CommandResult::Nothing);
+        }
+        if let Some(balancer) = balancer {
+            if let Err(message) = balancer.check() {
+                return refuse(Refusal::Invalid, message);
+            }
+            for service in self.view.services.values() {
+                check_health_port(balancer, &service.current.spec)?;
+            }
+        }
+        self.balancer = balancer.cloned().map(Arc::new);
+        self.mark_dirty(Key::Balancer);
+        let verb = balancer.map_or("removed", |_| "updated");
+        let message = format!("load balancer settings {verb}");
+        self.emit("balancer.updated", EventSubject::default(), message, at);
+        Ok(CommandResult::Nothing)
+    }
+
     pub(super) fn switch_feature(
         &mut self,
         name: &str,
@@ -206,4 +231,17 @@ impl Fleet {
         }
         Ok(CommandResult::Nothing)
     }
+}
+
+pub(super) fn check_health_port(balancer: &Balancer, spec: &service::Spec) -> Result<(), Refused> {
+    let routed = spec.routes.iter().flat_map(service::routes::Route::ports);
+    let mut ports = spec.ports.iter().map(|port| port.host).chain(routed);
+    let Some(port) = ports.find(|port| *port == balancer.health_port) else {
+        return Ok(());
+    };
+    let message = format!(
+        "port {port} cannot serve both service {} and the load balancer's health checks: change one of them",
+        spec.name
+    );
+    refuse(Refusal::Conflict, message)
 }

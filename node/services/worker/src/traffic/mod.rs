@@ -6,6 +6,7 @@
 
 pub(crate) mod budgets;
 pub(crate) mod certificates;
+pub(crate) mod departure;
 mod peer_health;
 pub(crate) mod peers;
 pub(crate) mod ports;
@@ -16,7 +17,7 @@ use crate::task::Task;
 use crate::traffic::certificates::Certificates;
 use base::types::{ClusterId, ServiceId, TaskId, WorkerId};
 use proxy::tunnel::Access;
-use proxy::{Backend, Named, Service, Table, WorkerState};
+use proxy::{Backend, Named, Service, Stage, Table, WorkerState};
 use rt::Clock;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -116,6 +117,15 @@ pub(crate) struct Catalog {
     worker: WorkerId,
     /// Index of the last answer.
     index: u64,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "base::tolerant::read"
+    )]
+    balancer: Option<worker_protocol::balancer::Balancer>,
+    /// See [`EndpointsAnswer::is_drained`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_drained: bool,
     services: BTreeMap<ServiceId, ServiceEndpoints>,
     /// See [`Table::peers`].
     workers: BTreeMap<WorkerId, String>,
@@ -143,14 +153,15 @@ impl Catalog {
 
     /// The ports that services publish, with those of routes.
     fn published_ports(&self) -> impl Iterator<Item = u16> {
-        self.services.values().flat_map(|service| {
+        let published = self.services.values().flat_map(|service| {
             let ports = service
                 .ports
                 .iter()
                 .chain(&service.udp_ports)
                 .map(|(port, _)| *port);
             ports.chain(service.routes.iter().flat_map(|route| route.ports()))
-        })
+        });
+        published.chain(self.balancer.as_ref().map(|balancer| balancer.health_port))
     }
 
     /// The worker is registered. What another cluster has told is dropped.
@@ -173,6 +184,7 @@ impl Catalog {
             return false;
         }
         self.index = answer.index;
+        (self.balancer, self.is_drained) = (answer.balancer, answer.is_drained);
         self.needs_certificates &= after > 0;
         self.services.retain(|id, _| answer.services.contains(id));
         for mut service in answer.changed {
@@ -230,6 +242,7 @@ impl Catalog {
         };
         let mut table = Table {
             worker: local.worker,
+            balancer: self.balancer.clone(),
             services: self.services.iter().map(service).collect(),
             upstreams: local.upstreams.clone(),
             containers: local.containers.clone(),
@@ -276,6 +289,7 @@ pub(crate) async fn make_tables(
     mut catalog: watch::Receiver<Catalog>,
     mut local: watch::Receiver<Local>,
     mut down: watch::Receiver<BTreeSet<TaskId>>,
+    mut stage: watch::Receiver<Stage>,
     mut certificates: Certificates,
     reserved_ports: Vec<u16>,
     tables: watch::Sender<Arc<Table>>,
@@ -284,6 +298,10 @@ pub(crate) async fn make_tables(
         let table = {
             let catalog = catalog.borrow_and_update();
             let mut table = catalog.table(&local.borrow_and_update());
+            table.stage = match *stage.borrow_and_update() {
+                Stage::Serving if catalog.is_drained => Stage::Leaving,
+                stage => stage,
+            };
             peer_health::take_out(&mut table, &down.borrow_and_update());
             certificates.fill(&mut table, catalog.worker, catalog.services.values());
             table.remove_ports(&reserved_ports, "reserved here");
@@ -301,6 +319,8 @@ pub(crate) async fn make_tables(
             changed = local.changed() => changed,
             changed = catalog.changed() => changed,
             changed = down.changed() => changed,
+            // The handle of a running worker may be dropped.
+            Ok(()) = stage.changed() => Ok(()),
         };
         if changed.is_err() {
             return;
@@ -373,8 +393,7 @@ mod tests {
                 ..ServiceEndpoints::default()
             }],
             services: vec![ServiceId(1)],
-            workers: None,
-            unreachable: None,
+            ..EndpointsAnswer::default()
         }
     }
 

@@ -227,8 +227,7 @@ mod tests {
                 ..ServiceEndpoints::default()
             }],
             services: vec![ServiceId(1)],
-            workers: None,
-            unreachable: None,
+            ..EndpointsAnswer::default()
         };
         let mut catalog = Catalog::default();
         catalog.begin(CLUSTER, OWN);

@@ -47,6 +47,7 @@ impl ProxyHandle for Proxy {
         Box::pin(async {
             let services = self.counts();
             Ok(WorkerTraffic {
+                connections: self.connections(),
                 services,
                 unreached: self.tunnels().unreached(),
                 ..WorkerTraffic::default()
