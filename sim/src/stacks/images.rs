@@ -171,7 +171,7 @@ pub(super) fn check_standbys(view: &ClusterView, images: &Images) -> Result<(), 
             let wanted = others.clone().count().min(2);
             let found = others
                 .map(|worker| worker.name.as_str())
-                .filter(|host| images.has(host, image) || images.was_displaced(host, image))
+                .filter(|host| images.has(host, image))
                 .count();
             if found < wanted {
                 return Err(failure!(

@@ -53,8 +53,8 @@ struct Store {
     entries: BTreeSet<String>,
     /// The images that an upload has put here. They outlast any run.
     held: BTreeSet<String>,
-    /// Standby images that had to make room on a full disk.
-    displaced: BTreeSet<String>,
+    /// Notified when standby images had to make room on a full disk.
+    evictions: Arc<tokio::sync::Notify>,
     /// None until the worker's current process has named them.
     uses: Option<Vec<ImageUse>>,
     /// Zero: the disk was never full.
@@ -94,7 +94,14 @@ impl Images {
     }
 
     pub(super) fn worker_started(&self, host: &str) {
-        self.with(host, |store| store.uses = None);
+        self.with(host, |store| {
+            store.uses = None;
+            store.evictions = Arc::default();
+        });
+    }
+
+    pub(super) fn evictions(&self, host: &str) -> Arc<tokio::sync::Notify> {
+        self.with(host, |store| Arc::clone(&store.evictions))
     }
 
     pub(crate) fn has(&self, host: &str, image: &str) -> bool {
@@ -102,11 +109,6 @@ impl Images {
             || self.with(host, |store| {
                 store.entries.contains(image) && store.entries.contains(SHARED_LAYER)
             })
-    }
-
-    /// The worker pulls such an image again only after an hour.
-    pub(crate) fn was_displaced(&self, host: &str, image: &str) -> bool {
-        self.with(host, |store| store.displaced.contains(image))
     }
 
     /// Whether a pull of `image` can have failed so far.
@@ -201,7 +203,6 @@ impl Images {
 
 impl Store {
     fn add(&mut self, image: &str) {
-        self.displaced.remove(image);
         self.entries
             .extend([image, SHARED_LAYER].map(str::to_owned));
     }
@@ -223,7 +224,9 @@ impl Store {
         let mut deleted = self.collect(Trigger::Pull { need, bytes });
         let disk = full_disk(deleted.len() as u64 * ENTRY_BYTES);
         deleted.retain(|old| need > Need::Standby && self.need_of(old) == Some(Need::Standby));
-        self.displaced.extend(deleted);
+        if !deleted.is_empty() {
+            self.evictions.notify_one();
+        }
         disk.shortfall(need, bytes) == Usage::default()
     }
 

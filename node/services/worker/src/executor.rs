@@ -69,6 +69,11 @@ pub trait Executor: Send + Sync {
     /// Replaces the set of images to keep. No image is collected before the first call.
     fn retain_images(&self, _images: Vec<ImageUse>) {}
 
+    /// Is notified when a pull may have displaced standby images. It has one listener.
+    fn image_evictions(&self) -> Arc<tokio::sync::Notify> {
+        Arc::default()
+    }
+
     /// Lets pulls fall back to other workers. Called once, before the first pull.
     fn use_image_peers(&self, _peers: ImagePeers) {}
 

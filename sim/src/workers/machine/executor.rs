@@ -179,6 +179,11 @@ impl Executor for SimExecutor {
         machine.process_log.images.retain(&machine.host, images);
     }
 
+    fn image_evictions(&self) -> Arc<tokio::sync::Notify> {
+        let machine = &self.machine.0;
+        machine.process_log.images.evictions(&machine.host)
+    }
+
     fn lease(&self, until: Instant) {
         let mut table = self.machine.table();
         if table.worker_starts == self.worker_start {

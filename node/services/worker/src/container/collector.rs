@@ -36,6 +36,7 @@ pub(super) struct Collector {
     clock: Clock,
     pub(super) reserve_bytes: Option<u64>,
     pub(super) manager_low_bytes: u64,
+    pub(super) evictions: Arc<tokio::sync::Notify>,
     shared: Arc<Shared>,
 }
 
@@ -76,6 +77,7 @@ impl Collector {
             clock,
             reserve_bytes: None,
             manager_low_bytes: 0,
+            evictions: Arc::default(),
             shared: Arc::default(),
         }
     }
@@ -145,6 +147,9 @@ impl Collector {
                 return Err(io::Error::new(io::ErrorKind::StorageFull, message));
             }
             may_free_more = self.collect(Trigger::Pull { need, bytes }, drop)?;
+            if may_free_more && need > Need::Standby {
+                self.evictions.notify_one();
+            }
         }
     }
 

@@ -537,6 +537,10 @@ impl Executor for ContainerExecutor {
         self.store.collector.retain(images);
     }
 
+    fn image_evictions(&self) -> Arc<tokio::sync::Notify> {
+        Arc::clone(&self.store.collector.evictions)
+    }
+
     fn use_image_peers(&self, peers: ImagePeers) {
         *lock(&self.store.peers) = Some(peers);
     }

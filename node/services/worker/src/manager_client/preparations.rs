@@ -28,7 +28,7 @@ use worker_protocol::preparation::{
     PreparationId, PreparationReport, PreparationRequest, Preparations,
 };
 
-/// Time until a success is checked again: a standby image may have been evicted.
+/// Time until a success is checked again, unless images are evicted before.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Pause after a failure. It doubles up to the maximum.
 const RETRY_MIN: Duration = Duration::from_millis(500);
@@ -138,6 +138,13 @@ impl Job {
         };
     }
 
+    /// Checks a standby image again. If it is gone and does not fit, managers choose a substitute.
+    fn on_eviction(&mut self, now: Instant) {
+        if self.request.id.slot.is_none() && self.result == Readiness::Ready {
+            (self.due, self.attempt) = (now, None);
+        }
+    }
+
     /// A retry that fails with another message is not worth an entry in the cluster's log.
     fn take_report(&mut self) -> Option<PreparationReport> {
         let is_known = discriminant(&self.result) == discriminant(&self.request.readiness);
@@ -165,6 +172,7 @@ impl Preparer {
     /// Runs until the worker stops.
     pub(crate) async fn run(self, mut wanted: watch::Receiver<Wanted>) {
         let (mut jobs, mut worker) = (Jobs::new(), WorkerId::default());
+        let evictions = self.executor.image_evictions();
         loop {
             let next = self.advance(&mut jobs, worker);
             let due = OptionFuture::from(next.map(|at| self.clock.sleep_until(at)));
@@ -176,6 +184,12 @@ impl Preparer {
                 },
                 () = poll_fn(|context| poll_attempts(&mut jobs, &self.clock, context)) => false,
                 Some(()) = due => false,
+                () = evictions.notified() => {
+                    for job in jobs.values_mut() {
+                        job.on_eviction(self.clock.now());
+                    }
+                    false
+                }
             };
             if has_changed {
                 let newest = wanted.borrow_and_update().clone();
