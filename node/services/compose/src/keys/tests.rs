@@ -319,3 +319,13 @@ fn external_secrets_become_files() {
     );
     assert!(file.specs[0].check().is_ok());
 }
+
+#[test]
+fn failover_has_a_delay_and_a_lease() {
+    let file = |keys: &str| format!("services:\n  a: {{image: a, x-failover: {{{keys}}}}}\n");
+    let spec = good(&file("delay: 1m, lease: 10s")).specs.remove(0);
+    assert!(spec.lease);
+    assert_eq!(spec.failover.delay_ms, 60_000);
+    assert_eq!(spec.failover.lease_ms, Some(10_000));
+    assert!(faults(&file("wait: 1m")).concat().contains("wait"));
+}
