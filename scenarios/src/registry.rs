@@ -46,6 +46,7 @@ const FILES: &[(&str, &str)] = files![
     "calls-worker-lost",
     "calls-without-managers",
     "machine-shutdown",
+    "reboot-balancer",
     "cascade",
     "cascade-no-breaker",
     "cascade-hang",

@@ -14,6 +14,8 @@ pub struct Caller {
     pub through: Entrance,
     /// The workers that it calls in turn. Empty: all.
     pub workers: Vec<String>,
+    /// Whether it is a load balancer, which calls only the workers that pass its health check.
+    pub balancer: bool,
     pub per_second: u32,
     /// Whether it sends POST, which must not be repeated, instead of GET.
     pub post: bool,
@@ -34,6 +36,7 @@ impl Default for Caller {
             service: String::new(),
             through: Entrance::Route,
             workers: Vec::new(),
+            balancer: false,
             per_second: 5,
             post: false,
             needs_upstreams: false,

@@ -24,6 +24,8 @@ use crate::run::ending::{Attempt, Ending, Workload};
 use crate::run::plan::PlannedStep;
 use crate::run::report::Report;
 use crate::workers::{self, newest, state_file, volume_data};
+use api_types::balancer::{Balancer, BalancerRequest};
+use api_types::operations::SetBalancer;
 use futures::future::{LocalBoxFuture, join_all};
 use madsim::task::{JoinHandle, spawn_local};
 use operator::Operator;
@@ -58,6 +60,14 @@ impl GeneratedStacks {
         }));
         follow_states(cluster, Arc::clone(&observed));
         let operator = Rc::new(Operator::new(cluster, scale));
+        if operator.rng().random_bool(0.3) {
+            let settings = Some(Balancer {
+                drain_ms: 200,
+                ..Balancer::default()
+            });
+            let call = api_types::Call::<SetBalancer>::new().body(&BalancerRequest { settings });
+            operator.call(call).await;
+        }
         // In the other runs, faults hit the first deployment.
         if operator.rng().random_bool(0.7) {
             operator.apply_unapplied().await;

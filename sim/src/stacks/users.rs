@@ -102,6 +102,7 @@ impl Users {
             cluster.worker_names(),
         );
         crate::traffic::networks::check_current(cluster)?;
+        crate::traffic::balancer::check_health(cluster, &self.net).await?;
         let services = Vec::from_iter(self.operator.model().servers().cloned());
         let describe = |result: io::Result<()>, from: &str, to: &Destination| {
             result.map_err(|error| {

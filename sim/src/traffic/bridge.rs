@@ -31,7 +31,7 @@ type Container = (TaskId, mpsc::Sender<(u16, Stream)>);
 #[derive(Clone)]
 pub(super) struct Bridge {
     host: String,
-    network: Network,
+    pub(super) network: Network,
     recorder: Recorder,
     pub(super) proxy: Arc<Mutex<Option<ProxyProcess>>>,
     containers: Arc<Mutex<BTreeMap<Ipv4Addr, Container>>>,

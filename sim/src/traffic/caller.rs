@@ -1,6 +1,7 @@
 //! The callers of a scenario. They know only the names of the workers, and the port or the route of
 //! their service. Their host is never cut off.
 
+use super::balancer;
 use super::bugs::TrafficBug;
 use super::exchange::{Link, Order};
 use super::http::Connection;
@@ -19,6 +20,8 @@ use workloads::calls::Call;
 use workloads::stacks::{self, Destination};
 
 pub(crate) const HOST: &str = "users";
+/// Pause between a load balancer's health checks, and their timeout.
+const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 /// Calls that take this long are logged.
 const SLOW_CALL: Duration = Duration::from_millis(500);
 
@@ -85,6 +88,8 @@ pub(crate) struct Client {
     net: Net,
     clock: Clock,
     workers: Vec<String>,
+    /// Those that have passed their last health check, if the caller is a load balancer.
+    healthy: Mutex<Vec<String>>,
     order: Arc<Order>,
     /// Open connections without a request, by worker and number.
     idle: Mutex<BTreeMap<(String, usize), Connection>>,
@@ -141,10 +146,16 @@ impl Client {
                 ..Order::default()
             }),
             idle: Mutex::default(),
+            healthy: Mutex::default(),
         })
     }
 
     async fn run(self: Arc<Self>, done: Arc<AtomicBool>) {
+        if self.caller.balancer {
+            drop(madsim::task::spawn(
+                Arc::clone(&self).check_health(Arc::clone(&done)),
+            ));
+        }
         let (mut calls, mut next) = (Vec::new(), self.clock.now());
         while !done.load(Ordering::Relaxed) {
             let turn = calls.len();
@@ -155,6 +166,31 @@ impl Client {
         for call in calls {
             call.await.ok();
         }
+    }
+
+    async fn check_health(self: Arc<Self>, done: Arc<AtomicBool>) {
+        while !done.load(Ordering::Relaxed) {
+            let mut healthy = Vec::new();
+            for worker in &self.workers {
+                let checking = balancer::is_serving(&self.net, worker);
+                if let Ok(Ok(true)) = self.clock.timeout(CHECK_INTERVAL, checking).await {
+                    healthy.push(worker.clone());
+                }
+            }
+            *lock(&self.healthy) = healthy;
+            self.clock.sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// As cloud load balancers do, it uses all workers while none is healthy.
+    fn worker_of(&self, turn: usize) -> String {
+        let healthy = lock(&self.healthy);
+        let workers = if healthy.is_empty() {
+            &self.workers
+        } else {
+            &*healthy
+        };
+        workers[turn % workers.len()].clone()
     }
 
     fn per_second(&self) -> u32 {
@@ -174,7 +210,7 @@ impl Client {
         };
         let kept = turn.checked_rem(self.caller.keep_alive as usize);
         for tried in 0..self.caller.tries as usize {
-            let worker = &self.workers[(turn + tried) % self.workers.len()];
+            let worker = &self.worker_of(turn + tried);
             // Another kept connection may lead to the same task, whose end is not known here yet.
             let kept = kept.filter(|_| tried == 0);
             let Err(why) = self.try_once(worker, kept).await else {
@@ -220,7 +256,8 @@ impl Client {
         };
         let (traffic, mut link) = (&self.cluster.traffic, Link::Http1(connection));
         let id = traffic.register(Arc::clone(&self.order));
-        let status = traffic.exchange(&mut link, id).await?.status;
+        let response = traffic.exchange(&mut link, id).await?;
+        let (status, key) = (response.status, key.filter(|_| !response.is_last));
         if let (Some(key), Link::Http1(connection)) = (key, link) {
             lock(&self.idle).insert(key, connection);
         }

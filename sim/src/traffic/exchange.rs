@@ -141,6 +141,8 @@ pub(super) enum Link {
 pub(super) struct Response {
     pub(super) status: u16,
     pub(super) is_of_task: bool,
+    /// Whether it has `Connection: close`.
+    pub(super) is_last: bool,
 }
 
 impl Traffic {
@@ -194,5 +196,9 @@ pub(super) async fn exchange(link: &mut Link, id: u64, order: &Order) -> io::Res
         return Err(invalid(&format!("{} bytes after {head:?}", body.len())));
     }
     let is_of_task = head.get("x-id").is_some();
-    Ok(Response { status, is_of_task })
+    Ok(Response {
+        status,
+        is_of_task,
+        is_last: head.get("connection") == Some("close"),
+    })
 }

@@ -12,6 +12,7 @@
 
 pub(crate) mod alone;
 pub mod authority;
+pub(crate) mod balancer;
 mod bridge;
 pub mod bugs;
 pub(crate) mod caller;
@@ -63,7 +64,7 @@ struct State {
     orders: BTreeMap<u64, (Arc<Order>, Vec<usize>)>,
     /// The running processes, by their index in the process log.
     servers: BTreeMap<usize, Arc<Server>>,
-    /// When a machine last went down with its proxy.
+    /// When a machine last went down with its proxy, or had finished closing its connections.
     proxy_ended: Option<Duration>,
     /// When a worker last started.
     worker_started: Duration,
@@ -115,6 +116,10 @@ impl Traffic {
         state.servers.contains_key(&process)
             && state.proxy_ended < Some(opened)
             && state
+                .tables
+                .values()
+                .all(|table| table.stage != proxy::Stage::Closing)
+            && state
                 .breaks_from
                 .is_none_or(|from| self.recorder.now() < from)
     }
@@ -142,7 +147,10 @@ impl Traffic {
         let (mut state, recorder) = (self.state(), &self.recorder);
         state.authority.observe(table, recorder.now());
         networks::check_table(&state, host, table, recorder);
-        state.tables.insert(host.to_owned(), Arc::clone(table));
+        let previous = state.tables.insert(host.to_owned(), Arc::clone(table));
+        if previous.is_some_and(|table| table.stage == proxy::Stage::Closing) {
+            state.proxy_ended = Some(recorder.now());
+        }
     }
 
     fn next_id(&self) -> u64 {

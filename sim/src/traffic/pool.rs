@@ -77,13 +77,17 @@ impl Pool {
         if result.is_err() {
             lock(&self.0).retain(|other| other.address != pooled.address || !other.is_shared());
         }
-        let mut status = result?.status;
+        let Response {
+            mut status,
+            is_last,
+            ..
+        } = result?;
         if status == 101 {
             let mut message = Order::clone(&order);
             (message.to.entrance, message.shape) = (Entrance::Port, Shape::HalfClose);
             (message.request_bytes, message.response_bytes) = (3_000, 20_000);
             status = pooled.call(traffic, message.into()).await?.status;
-        } else if order.shape != Shape::HalfClose {
+        } else if order.shape != Shape::HalfClose && !is_last {
             let mut idle = lock(&self.0);
             idle.retain(|other| other.address != pooled.address || !other.is_shared());
             idle.push(pooled);

@@ -29,6 +29,7 @@ impl Core {
             return Err(ErrorKind::AddrInUse.into());
         }
         let socket = ListeningSocket {
+            ignores_connects: false,
             process,
             queue: VecDeque::new(),
             waker: None,
@@ -149,10 +150,9 @@ impl Core {
             conn.ends[1].port,
         );
         let full = self.full_tables.contains(&to)
-            || self
-                .listeners
-                .get(&(to, port))
-                .is_some_and(|socket| socket.queue.len() >= self.config.backlog_len_max);
+            || self.listeners.get(&(to, port)).is_some_and(|socket| {
+                socket.ignores_connects || socket.queue.len() >= self.config.backlog_len_max
+            });
         let is_dropped = full || self.dropped_calls.contains(&(from, to));
         if is_dropped || !self.is_up(to) || self.blocked(from, to) {
             return self.retransmit_syn(id);
