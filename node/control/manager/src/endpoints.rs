@@ -15,6 +15,7 @@ use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 use worker_protocol::assignment::{SealedSecret, port_map};
 use worker_protocol::balancer::Balancer;
+use worker_protocol::floating_ip::FloatingIp;
 use worker_protocol::{Endpoint, EndpointsAnswer, ServiceEndpoints};
 
 /// Tasks of a service that one worker learns. Of a larger service, each worker learns another part.
@@ -27,6 +28,7 @@ pub struct Endpoints {
     /// The drained workers, if there is a load balancer.
     drained: BTreeSet<WorkerId>,
     services: BTreeMap<ServiceId, (u64, ServiceEndpoints)>,
+    floating_ips: Vec<FloatingIp>,
     /// The hosts of the workers, and the entry at which they were seen to change.
     workers: (u64, BTreeMap<WorkerId, String>),
     /// The same for the workers that are unreachable or down.
@@ -84,6 +86,10 @@ impl Endpoints {
         if !before.is_empty() {
             self.changed = cluster.index;
         }
+        if !cluster.fleet.enabled_floating_ips().eq(&self.floating_ips) {
+            self.floating_ips = cluster.fleet.enabled_floating_ips().cloned().collect();
+            self.changed = cluster.index;
+        }
         let hosts = worker_hosts(&cluster.fleet);
         let known = self.workers.1.iter().map(|(id, host)| (*id, host.as_str()));
         if self.index == 0 || !known.eq(hosts.iter().copied()) {
@@ -135,6 +141,7 @@ impl Endpoints {
             balancer: self.balancer.clone(),
             is_drained: self.drained.contains(&worker),
             changed: changed.map(|(_, service)| part(service, worker)).collect(),
+            floating_ips: self.floating_ips.clone(),
             services: self.services.keys().copied().collect(),
             workers: (self.workers.0 > after).then(|| self.workers.1.clone()),
             unreachable: (self.unreachable.0 > after).then(|| self.unreachable.1.clone()),

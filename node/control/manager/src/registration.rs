@@ -208,7 +208,8 @@ pub(super) fn acknowledged(cluster: &ClusterState, reports: &WorkerReports) -> R
     match registered_worker(cluster, reports.worker, reports.epoch) {
         Ok(details) if details.incarnation == reports.incarnation && reports.is_shutting_down => {
             Reply::Handover {
-                tasks_left: scheduler::shutdown::tasks_left(&cluster.fleet.view, reports.worker),
+                tasks_left: scheduler::shutdown::tasks_left(&cluster.fleet.view, reports.worker)
+                    + usize::from(cluster.fleet.is_handing_over_address(reports.worker)),
             }
         }
         Ok(details) if details.incarnation == reports.incarnation => Reply::Acknowledged {

@@ -158,6 +158,9 @@ kinds! {
     RecordsRefused "records_refused": Failure Topics "RecordsRefused",
         ["topic refuses records", "topics refuse records"],
         "free space, or keep less: seaworthy topic set NAME retention.ms=N";
+    /// No machine holds the floating IP.
+    FloatingIpDown "floating_ip_down": Failure Workers "Degraded",
+        ["floating IP is down", "floating IPs are down"], "seaworthy floating-ip ls";
     /// No task of the service runs on a worker that responds.
     ServiceDown "service_down": Failure Services "ServiceDown",
         ["service is down", "services are down"], EXPLAIN;
@@ -196,6 +199,9 @@ kinds! {
     WorkerDegraded "worker_degraded": Warning Workers "WorkerDegraded",
         ["worker lacks ports", "workers lack ports"],
         "free the port on its machine, or publish another one";
+    /// Only one machine can hold the floating IP, or a restore has disabled it.
+    FloatingIpDegraded "floating_ip_degraded": Warning Workers "Degraded",
+        ["floating IP needs attention", "floating IPs need attention"], "seaworthy floating-ip ls";
     /// Workers from before a restore may not register yet.
     AwaitsAdoption "awaits_adoption": Warning Workers "WorkerDown",
         ["worker awaits adoption", "workers await adoption"], "seaworthy backup adopt";

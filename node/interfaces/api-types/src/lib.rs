@@ -30,6 +30,7 @@ pub mod etag;
 pub mod events;
 pub mod exec;
 pub mod explain;
+pub mod floating_ips;
 pub mod header;
 pub mod images;
 pub mod kv;

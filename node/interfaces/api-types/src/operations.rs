@@ -28,6 +28,7 @@ use crate::diagnostics::{ManagerLogAnswer, ProfileAnswer};
 use crate::events::EventsAnswer;
 use crate::exec::{ExecInput, ExecInputWritten, ExecOutput, ExecRequest, ExecStarted};
 use crate::explain::{ExplainAnswer, PlanAnswer};
+use crate::floating_ips::{FloatingIpList, FloatingIpRequest};
 use crate::header::{ReadHeader, WriteHeader};
 use crate::images::{
     ImagePart, ImagesAnswer, PlatformsAnswer, PlatformsRequest, PruneAnswer, PushAnswer,

@@ -150,6 +150,9 @@ Signals:
     /// Manage secrets
     #[command(subcommand)]
     Secret(secret::args::Secret),
+    /// Give the cluster an address that moves to a healthy machine
+    #[command(subcommand)]
+    FloatingIp(crate::traffic::floating_ip::FloatingIp),
     /// Get notified when the cluster needs attention
     #[command(subcommand)]
     Webhook(cluster::webhook::Webhook),

@@ -9,7 +9,7 @@ const GROUPS: [(&str, &str); 4] = [
         "Run applications",
         "apply stack service top events volume image secret",
     ),
-    ("Set up machines", "init join leave dev"),
+    ("Set up machines", "init join leave floating-ip dev"),
     (
         "Operate the cluster",
         "node cluster backup webhook key context",
@@ -43,7 +43,7 @@ pub(crate) fn grouped() -> Command {
             .filter_map(|name| root.find_subcommand(name))
         {
             let about = command.get_about().unwrap_or_default();
-            text += &format!("  {:<9}{about}\n", command.get_name());
+            text += &format!("  {:<13}{about}\n", command.get_name());
         }
     }
     text += &format!("\nAdvanced (see `seaworthy COMMAND --help`):\n  {ADVANCED}\n");

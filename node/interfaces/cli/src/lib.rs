@@ -133,6 +133,7 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         Command::Top(options) => services::top::run(&options, &remote()?, context).await?,
         Command::Image(verb) => workers::image::run(verb, remote(), context).await?,
         Command::Feature(verb) => traffic::switches::feature(verb, &remote()?).await?,
+        Command::FloatingIp(verb) => traffic::floating_ip::run(verb, &remote()?, context).await?,
         Command::Node(verb) => workers::run(verb, &remote()?, context).await?,
         Command::Secret(verb) => secret::run(verb, &remote()?, context).await?,
         Command::Webhook(verb) => cluster::webhook::run(verb, &remote()?, context).await?,

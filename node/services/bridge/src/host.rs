@@ -361,7 +361,7 @@ route add default via {gateway}"
         format!("{}-{task}", self.label())
     }
 
-    async fn on_thread<T: Send + 'static>(
+    pub(crate) async fn on_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {

@@ -21,7 +21,7 @@
 //! protocol; in the worker `supervisor`, with `proxy_client`; in the process itself
 //! `proxy_process`, with `gateway`, `handshake`, `names` and `dns`, the servers for containers, and
 //! `relay` for UDP, with `sessions`, `resolver`, `datagrams`, `conntrack` and `netlink`; `tunnels`,
-//! for other workers.
+//! for other workers. Addresses that move: `floating_ip`, with `neighbours`.
 //!
 //! The simulator does not link this crate: it uses sockets and processes directly. Not supported:
 //! IPv6 in containers.
@@ -31,11 +31,13 @@ mod control;
 mod datagrams;
 pub mod dns;
 mod firewall;
+mod floating_ip;
 mod gateway;
 mod handshake;
 mod host;
 mod host_ports;
 mod names;
+mod neighbours;
 mod netlink;
 mod network;
 mod probe;

@@ -6,6 +6,8 @@
 //! from the worker.
 
 use crate::control::{Caller, SOCKET_FILE, Setup};
+use crate::floating_ip::KernelAddresses;
+use crate::host::Host;
 use crate::proxy_client::{self, ProxyClient};
 use crate::proxy_process::ProxyOptions;
 use crate::relay;
@@ -21,13 +23,14 @@ use rt::{Clock, Env, Instant, IoThread, TaskGroup};
 use service::spec::Protocol;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use worker::ProxyHandle;
+use worker::floating_ip::Addresses;
 
 /// Pause between two checks of the proxy, and between attempts to bind a port that is in use.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
@@ -138,6 +141,20 @@ impl Supervisor {
         Arc::clone(&lock(&self.0.state).tables.borrow())
     }
 
+    /// Whether published ports would be served at a further address of this machine.
+    pub(crate) fn check_serves(&self, address: IpAddr) -> Result<(), String> {
+        let host = &self.0.options.publish_host;
+        let is_bound =
+            host == "[::]" || host == "0.0.0.0" && (address.is_ipv4() || self.0.is_dual_stack);
+        if !is_bound {
+            return Err(format!("it publishes ports only on {host}"));
+        }
+        if lock(&self.0.state).failure.is_some() {
+            return Err("its proxy does not run: see the worker's log".to_owned());
+        }
+        Ok(())
+    }
+
     pub(crate) fn set_tunnel_ports(&self, ports: Vec<u16>) {
         lock(&self.0.state).tunnel_ports = ports;
         self.0.changed.notify_one();
@@ -240,6 +257,15 @@ impl ProxyHandle for Supervisor {
                 this.change(|setup| setup.auth = auth.borrow_and_update().clone());
             }
         });
+    }
+
+    fn addresses(&self, env: &Env) -> Option<Arc<dyn Addresses>> {
+        Some(Arc::new(KernelAddresses {
+            clock: env.clock.clone(),
+            host: Host::new(env, &self.0.options.dir),
+            proxy: self.clone(),
+            added: Mutex::default(),
+        }))
     }
 
     fn problems(&self) -> Vec<String> {

@@ -3,11 +3,12 @@
 //! Map: `services` with `service_size`, `workers` with `register`, `plan`, `volumes`, `secrets`,
 //! `traffic` and `breakers`, each with its commands; `standby`, what a site does to its services;
 //! `acme`; `transfers`, moves and imports of volumes; `stacks`, ownership; `events`; `invariants`,
-//! what no command may do; `preparations`, what workers get ready in advance.
+//! what no command may do; `preparations`, what workers get ready in advance; `floating_ips`.
 
 mod acme;
 mod breakers;
 mod events;
+mod floating_ips;
 mod invariants;
 mod plan;
 mod preparations;
@@ -74,6 +75,10 @@ impl Fleet {
                 is_category,
                 is_enabled,
             } => self.switch_feature(name, *is_category, *is_enabled, at),
+            Command::FloatingIpAdd { address, hook } => {
+                self.add_floating_ip(*address, hook.as_deref(), at)
+            }
+            Command::FloatingIpRemove { address } => self.remove_floating_ip(*address, at),
             Command::ServiceRemove { name, condition } => self.remove_service(name, *condition, at),
             Command::WorkerRegister(registration) => self.register_worker(registration, access, at),
             Command::WorkerReports { batch } => Ok(self.apply_reports(batch, at)),
@@ -133,6 +138,9 @@ impl Fleet {
                 data,
             } => Ok(self.reseal_secret(name, *version, *from, data, &access.keyring)),
         };
+        if result.is_ok() {
+            self.choose_holders(command, at);
+        }
         if let Some(before) = &before {
             self.check_transition(before, command, at);
         }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use service::Spec;
 use service::status::Availability;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use worker_protocol::report::{MachineInfo, Registration, WorkerReports};
 
 /// Returns [`CommandResult::Nothing`], unless its documentation names another result. A command
@@ -94,6 +95,13 @@ pub enum Command {
         is_category: bool,
         is_enabled: bool,
     },
+    /// Adds a floating IP, or enables one that was refused or restored.
+    FloatingIpAdd {
+        address: IpAddr,
+        hook: Option<String>,
+    },
+    /// Removes a floating IP. Its holder releases it.
+    FloatingIpRemove { address: IpAddr },
     /// Removes a service and its tasks. The record of the service is deleted when all its tasks
     /// have ended. Returns `CommandResult::Service`.
     ServiceRemove {
@@ -266,6 +274,8 @@ struct NewFields {
 #[serde(rename_all = "snake_case")]
 enum HasNewFields {
     BalancerSet,
+    FloatingIpAdd,
+    FloatingIpRemove,
     ServiceCreate,
     ServicePut,
     WorkerRegister,
@@ -295,6 +305,7 @@ impl Command {
                 | Command::WorkerReachability { .. }
                 | Command::WorkerSet { .. }
                 | Command::WorkerRemove { .. }
+                | Command::FloatingIpRemove { .. }
                 | Command::RampVerdict { .. }
                 | Command::ServiceRollBack { .. }
                 | Command::ServicePause { .. }
@@ -318,7 +329,10 @@ impl Command {
                     ..
                 }
                 | NewFields {
-                    kind: HasNewFields::BalancerSet,
+                    kind:
+                        HasNewFields::BalancerSet
+                        | HasNewFields::FloatingIpAdd
+                        | HasNewFields::FloatingIpRemove,
                     ..
                 }
                 | NewFields {

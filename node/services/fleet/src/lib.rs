@@ -40,8 +40,10 @@ use scheduler::ClusterView;
 use serde::{Deserialize, Serialize};
 use service::Spec;
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use worker_protocol::assignment::ContainerAddress;
+use worker_protocol::floating_ip::FloatingIp;
 use worker_protocol::report::Exit;
 
 /// Maximum number of services, and of volumes: the leader scans all of them.
@@ -69,6 +71,7 @@ pub struct Fleet {
     pub secrets: PersistentMap<String, secret::Secret>,
     pub balancer: Option<Arc<worker_protocol::balancer::Balancer>>,
     pub acme: acme::Acme,
+    pub floating_ips: PersistentMap<IpAddr, FloatingIp>,
     pub switches: Arc<switches::Switches>,
     /// The objects that recent commands have touched.
     pub recent: RecentChanges,

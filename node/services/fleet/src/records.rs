@@ -7,7 +7,9 @@ use base::types::{ServiceId, TaskId, WorkerId};
 use base::view::{Error, number, record_key as key};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
 use std::sync::Arc;
+use worker_protocol::floating_ip::FloatingIp;
 
 const SERVICE: u8 = 0x61;
 const SPEC: u8 = 0x62;
@@ -16,6 +18,7 @@ const WORKER: u8 = 0x64;
 const VOLUME: u8 = 0x65;
 const SECRET: u8 = 0x68;
 const REMOVED: u8 = 0x6a;
+const FLOATING_IP: u8 = 0x76;
 const ACME: u8 = 0x7c;
 const SWITCHES: u8 = 0x7d;
 
@@ -32,6 +35,7 @@ pub enum Key {
     Volume(String),
     Secret(String),
     Removed(WorkerId),
+    FloatingIp(IpAddr),
     Balancer,
     Switches,
     AcmeAccount,
@@ -96,6 +100,10 @@ impl Fleet {
                 let StoredBalancer(balancer) = record.read()?;
                 self.balancer = Some(Arc::new(balancer));
             }
+            (FLOATING_IP, _) => {
+                let ip: FloatingIp = record.read()?;
+                self.floating_ips.insert(ip.address, ip);
+            }
             (ACME, 0) => self.acme.thumbprint = Some(record.read()?),
             (ACME, _) => _ = self.acme.hosts.insert(record.name()?, record.read()?),
             (SWITCHES, 0) => self.switches = Arc::new(record.read()?),
@@ -139,6 +147,10 @@ impl Fleet {
                 Key::Balancer => (
                     key(SWITCHES, &[], b"b"),
                     self.balancer.as_deref().map(write),
+                ),
+                Key::FloatingIp(address) => (
+                    key(FLOATING_IP, &[], address.to_string().as_bytes()),
+                    self.floating_ips.get(address).map(write),
                 ),
                 Key::AcmeAccount => (
                     key(ACME, &[], &[]),

@@ -6,11 +6,12 @@
 //!
 //! Reading order: [`Call`] and [`Reply`], here; [`assignment`], what a worker must run; [`report`],
 //! what it tells managers; [`volume`], how managers reach the files of volumes.
-//! [`preparation`] is what a worker gets ready in advance.
+//! [`preparation`] is what a worker gets ready in advance. [`floating_ip`] is an address that moves.
 //! Plain data: no scheduler, no state, no network.
 
 pub mod assignment;
 pub mod balancer;
+pub mod floating_ip;
 pub mod image_source;
 pub mod image_upload;
 pub mod preparation;
@@ -247,6 +248,9 @@ pub struct EndpointsAnswer {
     /// Whether there is a load balancer, and this worker is drained.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_drained: bool,
+    /// All addresses that a worker may hold.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub floating_ips: Vec<floating_ip::FloatingIp>,
     /// The hosts of all workers, which may connect to containers. None: unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workers: Option<BTreeMap<WorkerId, String>>,

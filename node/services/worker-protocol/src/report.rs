@@ -192,6 +192,8 @@ pub struct WorkerReports {
     pub reports: Vec<Report>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub preparations: Vec<PreparationReport>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<crate::floating_ip::AddressReport>,
     /// Announces that its machine shuts down. Sent alone, and repeated until no task is left.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_shutting_down: bool,

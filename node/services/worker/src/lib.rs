@@ -80,7 +80,7 @@
 //! the proxy (crate `proxy`); [`network`], the interface to the network of containers;
 //! [`http_server`], its status and the routes for managers; `transfer`, archives of volumes;
 //! [`image_cache`], which images stay; [`image_peers`], images from other workers;
-//! [`tree`], the traversal of files that tasks control;
+//! [`tree`], the traversal of files that tasks control; [`floating_ip`], addresses that move;
 //! `snapshot`, archives of one point in time.
 //!
 //! # Caveats
@@ -112,6 +112,7 @@ pub mod core;
 pub mod disk;
 pub mod executor;
 pub mod files;
+pub mod floating_ip;
 pub mod http_server;
 pub mod image_cache;
 pub mod image_peers;

@@ -9,6 +9,7 @@ use crate::core::types::Shutdown;
 use crate::disk::{self, DirLock, Disk};
 use crate::executor::Executor;
 use crate::files::size_limit::SizeLimits;
+use crate::floating_ip::FloatingIps;
 use crate::http_server;
 use crate::http_server::restart_request::RestartRequest;
 use crate::http_server::status::Status;
@@ -88,6 +89,7 @@ pub struct RunningWorker {
     executor: Arc<dyn Executor>,
     proxy: Arc<dyn ProxyHandle>,
     budgets: Arc<Budgets>,
+    floating_ips: Option<FloatingIps>,
     departure: Departure,
     clock: Clock,
     tasks: TaskGroup,
@@ -263,6 +265,17 @@ fn begin(
     let proxy = opening
         .proxy
         .unwrap_or_else(|| Arc::new(Proxy::new(env, &tasks, host.clone(), limits)));
+    let floating_ips = proxy.addresses(env).map(|addresses| FloatingIps {
+        clock: env.clock.clone(),
+        addresses,
+        outbox: Arc::clone(&outbox),
+        catalog: known.clone(),
+        local: healthy.clone(),
+        last_heartbeat: last_heartbeat.subscribe(),
+    });
+    if let Some(floating_ips) = &floating_ips {
+        tasks.spawn(floating_ips.clone().run());
+    }
     tasks.spawn(traffic::save_changes(
         env.clock.clone(),
         opening.disk.clone(),
@@ -410,6 +423,7 @@ fn begin(
         executor,
         proxy,
         budgets,
+        floating_ips,
         departure,
         clock: env.clock.clone(),
         tasks,
@@ -501,6 +515,9 @@ impl RunningWorker {
         // Processes that the worker did not know or could not end.
         for found in self.executor.list_running().await.unwrap_or_default() {
             self.executor.end_orphan(found.task, found.attempt).await;
+        }
+        if let Some(floating_ips) = &self.floating_ips {
+            floating_ips.release_all().await;
         }
         self.proxy.stop().await;
         let unmounting = self.size_limits.unmount_volumes();

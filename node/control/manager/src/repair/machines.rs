@@ -152,6 +152,9 @@ impl Roles<'_> {
         if worker.availability == Availability::Active {
             return Ok(self.record(name, MachineStep::Cancel));
         }
+        if self.cluster.fleet.is_handing_over_address(worker.id) {
+            return Err("the handover of a floating IP".to_owned());
+        }
         match self.cluster.removal_obstacle(worker) {
             Some(obstacle) => Err(obstacle),
             None => Ok(self.record(name, MachineStep::RemoveWorker)),

@@ -355,6 +355,7 @@ impl ClusterState {
         }
         if role.is_active() && self.fleet.view.is_suspended {
             self.fleet.reset_schedules(at);
+            self.fleet.reclaim_floating_ips(at);
         }
     }
 

@@ -158,6 +158,14 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Starts to remove a machine: its worker, and its manager, which needs the right `tokens`.
     RemoveMachine: DELETE "/v1/machines/{name}" -> Json<WriteHeader>,
         Write, Admin + ForcedRemoval, [NODE, FORCE, LOSE_RECORDS], [NotFound, Conflict];
+    /// Adds a floating IP. The machines then check it: the list shows whether it has come up.
+    AddFloatingIp: PUT "/v1/floating-ips/{address}" (Json<FloatingIpRequest>) -> Json<WriteHeader>,
+        Write, Admin, [FLOATING_IP], [Conflict];
+    /// Lists all floating IPs with their holders.
+    ListFloatingIps: GET "/v1/floating-ips" -> Json<FloatingIpList>, Read, Read, [], [];
+    /// Removes a floating IP. Its holder releases it.
+    RemoveFloatingIp: DELETE "/v1/floating-ips/{address}" -> Json<WriteHeader>,
+        Write, Admin, [FLOATING_IP], [NotFound, Conflict];
     /// Returns the images that workers have stored, read from the workers.
     ShowImages: GET "/v1/images" -> Json<ImagesAnswer>,
         Read, Read, [ON_NODE], [NotFound, Conflict];

@@ -358,6 +358,7 @@ fn of_all_but_task_counts(
         let name = &service.current.spec.name;
         found.push(Kind::ImageCopiesMissing.of(name, format!("service {name} has {copies}")));
     }
+    found.extend(crate::traffic::floating_ips::conditions(&cluster.fleet));
     found.extend(certificates::conditions(
         &cluster.fleet,
         api.clock.wall_ms(),

@@ -4,6 +4,7 @@ pub(crate) mod balancer;
 pub(crate) mod breakers;
 pub(crate) mod certificates;
 mod closed_ports;
+pub(crate) mod floating_ips;
 pub(crate) mod switches;
 
 use crate::Api;

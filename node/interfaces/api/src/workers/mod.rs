@@ -24,6 +24,7 @@ use identity::Subject;
 use manager::assignments;
 use state::ClusterState;
 use std::time::Duration;
+use worker_protocol::floating_ip::{AddressStatus, REASON_CHARS_MAX};
 use worker_protocol::preparation::Preparations;
 use worker_protocol::report::{Observation, WorkerReports};
 use worker_protocol::{AssignmentsAnswer, EndpointsAnswer, HeartbeatCall, RegisterCall};
@@ -97,6 +98,12 @@ pub(crate) async fn report(
 ) -> Result<worker_protocol::Reply, Error> {
     check_cluster(&call)?;
     check_limits(body.reports.iter().map(|report| &report.observation))?;
+    for report in &body.addresses {
+        if matches!(&report.status, AddressStatus::Unable(why) if why.chars().count() > REASON_CHARS_MAX)
+        {
+            return Err(invalid("the report about a floating IP is too long"));
+        }
+    }
     forward_to_leader(call, worker_protocol::Call::Report(body)).await
 }
 

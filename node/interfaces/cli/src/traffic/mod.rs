@@ -3,6 +3,7 @@
 pub mod args;
 pub mod balancer;
 pub(crate) mod flags;
+pub mod floating_ip;
 mod reset;
 mod slo_output;
 pub(crate) mod switches;

@@ -111,6 +111,9 @@ impl Fleet {
             for report in &reported.preparations {
                 self.apply_preparation_report(reported.worker, report, at);
             }
+            for report in &reported.addresses {
+                self.apply_address_report(reported.worker, report, at);
+            }
             if reported.is_shutting_down && at.feature_level >= base::feature_level::V0_2 {
                 self.begin_shutdown(reported.worker, at);
             }

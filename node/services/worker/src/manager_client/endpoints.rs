@@ -1,11 +1,13 @@
-//! Long polls for the tasks behind published ports.
+//! Long polls for the tasks behind published ports, and reports about floating IPs.
 
 use super::{Channel, Failure, ManagerClient, Registered, millis};
 use api_types::Call;
-use api_types::operations::PollEndpoints;
+use api_types::operations::{PollEndpoints, SendReports};
 use api_types::params::{CLUSTER, ENDPOINTS_INDEX, WAIT_MS, WORKER};
 use std::time::Duration;
 use worker_protocol::EndpointsAnswer;
+use worker_protocol::floating_ip::AddressReport;
+use worker_protocol::report::WorkerReports;
 
 /// Longest wait of one poll. A manager that hangs delays the news by little more.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -51,6 +53,21 @@ impl ManagerClient {
                 self.pause(polls).await;
             }
         }
+    }
+
+    pub(super) async fn send_addresses(
+        &self,
+        calls: &mut Channel,
+        registered: &Registered,
+        addresses: Vec<AddressReport>,
+    ) -> Result<(), Failure> {
+        let call = Call::<SendReports>::new().with(&CLUSTER, registered.cluster);
+        let call = call.body(&WorkerReports {
+            addresses,
+            ..registered.empty_reports()
+        });
+        self.call(calls, call, self.request_timeout()).await?;
+        Ok(())
     }
 
     async fn ask_for_endpoints(

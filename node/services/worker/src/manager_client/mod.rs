@@ -347,6 +347,9 @@ impl ManagerClient {
                 Message::Preparations(results) => {
                     self.send_preparations(calls, registered, results).await
                 }
+                Message::Addresses(reports) => {
+                    self.send_addresses(calls, registered, reports).await
+                }
                 Message::Shutdown => self.send_shutdown(calls, registered).await,
             };
             match failure {

@@ -7,9 +7,11 @@
 use crate::core::types::Heartbeat;
 use base::sync::lock;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Notify, watch};
+use worker_protocol::floating_ip::AddressReport;
 use worker_protocol::preparation::PreparationReport;
 use worker_protocol::report::{Registration, Report};
 
@@ -23,6 +25,7 @@ pub(crate) enum Message {
     Reports(Vec<Report>),
     /// Sent again until they are acknowledged.
     Preparations(Vec<PreparationReport>),
+    Addresses(Vec<AddressReport>),
     /// The machine shuts down.
     Shutdown,
 }
@@ -40,6 +43,7 @@ struct Unsent {
     /// At most one per preparation.
     preparations: Vec<PreparationReport>,
     announces_shutdown: bool,
+    addresses: BTreeMap<IpAddr, AddressReport>,
 }
 
 /// The worker's loop writes messages, the manager client takes them.
@@ -78,6 +82,14 @@ impl Outbox {
         lock(&self.unsent)
             .preparations
             .retain(|waiting| !sent.contains(waiting));
+    }
+
+    /// Replaces or withdraws the report about a floating IP. It is sent once.
+    pub(crate) fn report_address(&self, address: IpAddr, report: Option<AddressReport>) {
+        match report {
+            Some(report) => self.put(|waiting| drop(waiting.addresses.insert(address, report))),
+            None => drop(lock(&self.unsent).addresses.remove(&address)),
+        }
     }
 
     /// Sent once. The caller repeats it.
@@ -144,6 +156,10 @@ impl Outbox {
             let reports: Vec<Report> = oldest.collect();
             if !reports.is_empty() {
                 return Some(Message::Reports(reports));
+            }
+            if !waiting.addresses.is_empty() {
+                let all = std::mem::take(&mut waiting.addresses);
+                return Some(Message::Addresses(all.into_values().collect()));
             }
             if std::mem::take(&mut waiting.announces_shutdown) {
                 return Some(Message::Shutdown);

@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use worker_protocol::assignment::Assignment;
+use worker_protocol::floating_ip::FloatingIp;
 use worker_protocol::{Endpoint, EndpointsAnswer, ServiceEndpoints};
 
 /// Address at which the worker reaches its own tasks.
@@ -87,6 +88,10 @@ impl Local {
         (self.worker == WorkerState::Running).then(|| tasks.collect())
     }
 
+    pub(crate) fn is_removed(&self) -> bool {
+        self.worker == WorkerState::Removed
+    }
+
     fn add_ports(&mut self, own: &Assignment) {
         for (upstream, port) in own.upstreams() {
             let named = Named {
@@ -127,6 +132,8 @@ pub(crate) struct Catalog {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_drained: bool,
     services: BTreeMap<ServiceId, ServiceEndpoints>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) floating_ips: Vec<FloatingIp>,
     /// See [`Table::peers`].
     workers: BTreeMap<WorkerId, String>,
     /// Whether certificates must be fetched again, with an answer that has everything.
@@ -167,7 +174,11 @@ impl Catalog {
     /// The worker is registered. What another cluster has told is dropped.
     pub(crate) fn begin(&mut self, cluster: ClusterId, worker: WorkerId) {
         if self.cluster != cluster {
-            *self = Catalog::default();
+            // An adopted worker keeps its addresses until its new cluster has responded.
+            *self = Catalog {
+                floating_ips: std::mem::take(&mut self.floating_ips),
+                ..Catalog::default()
+            };
         }
         (self.cluster, self.worker) = (cluster, worker);
         // The key of the worker may be new.
@@ -184,6 +195,7 @@ impl Catalog {
             return false;
         }
         self.index = answer.index;
+        self.floating_ips = answer.floating_ips;
         (self.balancer, self.is_drained) = (answer.balancer, answer.is_drained);
         self.needs_certificates &= after > 0;
         self.services.retain(|id, _| answer.services.contains(id));

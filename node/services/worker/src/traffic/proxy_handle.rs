@@ -3,6 +3,7 @@
 //! On a real machine the proxy is a process of its own (crate `bridge`). In the simulator and in
 //! unit tests it is a part of the worker.
 
+use crate::floating_ip::Addresses;
 use api_types::traffic::WorkerTraffic;
 use proxy::tunnel::Auth;
 use proxy::{Proxy, Table};
@@ -18,6 +19,11 @@ pub trait ProxyHandle: Send + Sync {
 
     /// For tunnels. A proxy inside its worker serves no containers, and has none.
     fn follow_auth(&self, _auth: watch::Receiver<Auth>) {}
+
+    /// For floating IPs. Called once. A proxy inside its worker has none.
+    fn addresses(&self, _env: &rt::Env) -> Option<Arc<dyn Addresses>> {
+        None
+    }
 
     /// Ports and routes that do not work.
     fn problems(&self) -> Vec<String>;

@@ -1,0 +1,123 @@
+//! The routes and health conditions of floating IPs.
+
+use crate::server::request::{ApiRequest, invalid};
+use api_types::conditions::{ConditionKind, HealthCondition};
+use api_types::floating_ips::{
+    FloatingIpInfo, FloatingIpList, FloatingIpRequest, FloatingIpState as State,
+};
+use api_types::header::WriteHeader;
+use api_types::params::FLOATING_IP;
+use base::error::{Code, Error};
+use fleet::{Command, Fleet};
+use scheduler::model::Status;
+use std::net::{IpAddr, SocketAddr};
+use worker_protocol::floating_ip::{AddressStatus, FloatingIp, FloatingIpPhase as Phase};
+
+pub(crate) async fn add(call: ApiRequest, body: FloatingIpRequest) -> Result<WriteHeader, Error> {
+    let (address, hook) = (address(&call)?, body.hook);
+    if let Some(name) = &hook {
+        service::check::name("the hook's name", name).map_err(invalid)?;
+    }
+    let is_same = |own: &str| {
+        own.parse::<SocketAddr>()
+            .is_ok_and(|own| own.ip() == address)
+    };
+    for status in call.api.handle.status().members {
+        if is_same(&status.member.peer) || is_same(&status.member.http) {
+            let message = format!("{address} is the address of {}", status.member.name);
+            return Err(Error::new(Code::Conflict, message).hint("choose an unused one"));
+        }
+    }
+    call.commit(Command::FloatingIpAdd { address, hook }).await
+}
+
+pub(crate) async fn list(call: ApiRequest) -> Result<FloatingIpList, Error> {
+    let (cluster, fresh) = call.cluster().await?;
+    let all = cluster.fleet.floating_ips.values();
+    let floating_ips = all.map(|ip| info(&cluster.fleet, ip)).collect();
+    Ok(FloatingIpList {
+        floating_ips,
+        fresh,
+    })
+}
+
+pub(crate) async fn remove(call: ApiRequest) -> Result<WriteHeader, Error> {
+    let address = address(&call)?;
+    call.commit(Command::FloatingIpRemove { address }).await
+}
+
+pub(crate) fn conditions(fleet: &Fleet) -> Vec<HealthCondition> {
+    let condition = |ip: &FloatingIp| {
+        let info = info(fleet, ip);
+        let (kind, problem) = match info.state {
+            State::Down => (ConditionKind::FloatingIpDown, info.problem?),
+            State::Pending if ip.phase == Phase::Failover => (
+                ConditionKind::FloatingIpDown,
+                format!("{} has not taken it yet", info.holder?),
+            ),
+            State::Disabled if !fleet.view.is_suspended => {
+                (ConditionKind::FloatingIpDegraded, info.problem?)
+            }
+            State::Up if info.candidates.len() == 1 && !info.unable.is_empty() => (
+                ConditionKind::FloatingIpDegraded,
+                format!("only {} can hold it", info.holder?),
+            ),
+            _ => return None,
+        };
+        let address = ip.address.to_string();
+        Some(kind.of(&address, format!("floating IP {address}: {problem}")))
+    };
+    fleet.floating_ips.values().filter_map(condition).collect()
+}
+
+fn address(call: &ApiRequest) -> Result<IpAddr, Error> {
+    let is_unicast = |address: &IpAddr| match address {
+        IpAddr::V4(ip) => matches!(ip.octets()[0], 1..=126 | 128..=223) && !ip.is_link_local(),
+        IpAddr::V6(ip) => matches!(ip.octets()[0], 0x20..=0x3f | 0xfc | 0xfd),
+    };
+    let parsed = call.required(&FLOATING_IP).parse::<IpAddr>();
+    parsed.ok().filter(is_unicast).ok_or_else(|| {
+        invalid("a floating IP must be a routable unicast address")
+            .hint("use an unused address of the machines' subnet, such as 192.168.1.100")
+    })
+}
+
+fn info(fleet: &Fleet, ip: &FloatingIp) -> FloatingIpInfo {
+    let (state, problem) = state(fleet, ip);
+    let candidates = ip.candidates().filter(|id| fleet.can_hold(ip, *id));
+    let unable = ip.workers.iter().filter_map(|(id, status)| match status {
+        AddressStatus::Unable(why) => Some((fleet.view.worker_name(*id), why.clone())),
+        _ => None,
+    });
+    let holder = ip.holder.filter(|_| problem.is_none());
+    FloatingIpInfo {
+        address: ip.address,
+        hook: ip.hook.clone(),
+        state,
+        holder: holder.map(|id| fleet.view.worker_name(id)),
+        candidates: candidates.map(|id| fleet.view.worker_name(id)).collect(),
+        unable: unable.collect(),
+        problem: problem.map(str::to_owned),
+    }
+}
+
+fn state(fleet: &Fleet, ip: &FloatingIp) -> (State, Option<&'static str>) {
+    let holder = ip.holder.filter(|id| fleet.can_hold(ip, *id));
+    let mut workers = fleet.view.workers.values();
+    let awaits_reports = workers
+        .any(|worker| worker.status == Status::Ready && !ip.workers.contains_key(&worker.id));
+    match (ip.phase, holder.and_then(|id| ip.workers.get(&id))) {
+        (Phase::Restored, _) => (
+            State::Disabled,
+            Some("it comes from a backup; add it again once the original cluster is gone"),
+        ),
+        _ if fleet.view.is_suspended => (State::Disabled, Some("this site is not the primary")),
+        (Phase::Refused, _) | (_, Some(AddressStatus::InUse)) => {
+            (State::Down, Some("another host uses it"))
+        }
+        (Phase::Active, Some(AddressStatus::Holding)) => (State::Up, None),
+        (Phase::New, None) if awaits_reports => (State::Pending, None),
+        (_, None) => (State::Down, Some("no machine can hold it")),
+        (_, Some(_)) => (State::Pending, None),
+    }
+}

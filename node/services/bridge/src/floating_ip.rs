@@ -1,0 +1,194 @@
+//! Floating IPs on Linux.
+//!
+//! An address is added with a full-length prefix, and as deprecated. So the kernel never chooses it
+//! as a source address, and a worker can tell it from one that the operator has configured.
+
+use crate::host::Host;
+use crate::neighbours::{Interfaces, Link};
+use crate::supervisor::Supervisor;
+use base::sync::lock;
+use ipnet::IpNet;
+use rt::Clock;
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt;
+use std::sync::Mutex;
+use std::time::Duration;
+use worker::floating_ip::{Addresses, LIFETIME, Outcome, PAUSE_MAX};
+use worker_protocol::floating_ip::FloatingIp;
+
+/// API callers only choose among the programs that root has installed here.
+const HOOKS: &str = "/etc/seaworthy/floating-ip.d";
+const PROBES: usize = 3;
+const PROBE_WAIT: Duration = Duration::from_millis(150);
+
+pub(crate) struct KernelAddresses {
+    pub(crate) clock: Clock,
+    pub(crate) host: Host,
+    pub(crate) proxy: Supervisor,
+    /// By this process.
+    pub(crate) added: Mutex<BTreeSet<IpAddr>>,
+}
+
+impl KernelAddresses {
+    /// Whether a worker has added `address`, which this machine has.
+    async fn is_floating(&self, address: IpAddr) -> Result<bool, String> {
+        if lock(&self.added).contains(&address) {
+            return Ok(true);
+        }
+        let line = format!("ip -oneline address show to {address} deprecated");
+        let listed = self.host.run(&line, "").await?;
+        Ok(listed.contains(&IpNet::from(address).to_string()))
+    }
+
+    async fn hook_path(&self, name: &str) -> Result<String, String> {
+        service::check::name("the hook's name", name)?;
+        let path = format!("{HOOKS}/{name}");
+        let file = path.clone();
+        let checked = self.host.on_thread(move || check_hook(&file)).await;
+        checked.map_err(|error| format!("cannot use the hook {path}: {error}"))?;
+        Ok(path)
+    }
+}
+
+impl Addresses for KernelAddresses {
+    fn check<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()> {
+        Box::pin(async move {
+            if !rustix::process::geteuid().is_root() {
+                return Err("its worker does not run as root".to_owned());
+            }
+            self.proxy.check_serves(ip.address)?;
+            match &ip.hook {
+                Some(name) => drop(self.hook_path(name).await?),
+                None => drop(link(ip.address)?),
+            }
+            let is_present = Interfaces::read()?.owner(ip.address).is_some();
+            if is_present && !self.is_floating(ip.address).await? {
+                return Err("the address is part of its own network configuration".to_owned());
+            }
+            Ok(())
+        })
+    }
+
+    fn probe<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, bool> {
+        Box::pin(async move {
+            let link = link(ip.address)?;
+            let socket = link.open().map_err(cannot_send)?;
+            for _ in 0..PROBES {
+                link.probe(&socket).map_err(cannot_send)?;
+                self.clock.sleep(PROBE_WAIT).await;
+                if link.has_response(&socket) {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })
+    }
+
+    fn add<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()> {
+        Box::pin(async move {
+            let device = match ip.hook {
+                Some(_) => "lo".to_owned(),
+                None => link(ip.address)?.name,
+            };
+            // Duplicate address detection would fail during a handover.
+            let flags = if ip.address.is_ipv6() {
+                " nodad noprefixroute"
+            } else {
+                ""
+            };
+            let (net, seconds) = (IpNet::from(ip.address), LIFETIME.as_secs());
+            let line = format!(
+                "ip address replace {net} dev {device} valid_lft {seconds} preferred_lft 0{flags}"
+            );
+            self.host.run(&line, "").await?;
+            lock(&self.added).insert(ip.address);
+            Ok(())
+        })
+    }
+
+    fn announce<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()> {
+        Box::pin(async move {
+            if let Some(name) = &ip.hook {
+                let path = self.hook_path(name).await?;
+                let line = format!("{path} {}", ip.address);
+                // Its output may contain credentials, so it stays on this machine.
+                return self.host.run(&line, "").await.map(drop).map_err(|why| {
+                    tracing::warn!("{why}");
+                    format!("the hook {path} has failed: see the worker's log")
+                });
+            }
+            let link = link(ip.address)?;
+            // Closing a packet socket blocks for some milliseconds.
+            let sending = self.host.on_thread(move || link.announce(&link.open()?));
+            sending.await.map_err(cannot_send)
+        })
+    }
+
+    fn pause<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()> {
+        Box::pin(async move {
+            let (address, table, seconds) = (ip.address, table(ip.address), PAUSE_MAX.as_secs());
+            let (family, kind) = if address.is_ipv4() {
+                ("ip", "ipv4_addr")
+            } else {
+                ("ip6", "ipv6_addr")
+            };
+            let script = format!(
+                "add {table}
+delete {table}
+{table} {{
+  set paused {{ type {kind}; flags timeout; elements = {{ {address} timeout {seconds}s }}; }}
+  chain pause {{
+    type filter hook prerouting priority -300;
+    {family} daddr @paused tcp flags & (syn | ack) == syn drop
+  }}
+}}"
+            );
+            self.host.nft(&script).await
+        })
+    }
+
+    fn remove<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()> {
+        Box::pin(async move {
+            let device = Interfaces::read()?.owner(ip.address).map(str::to_owned);
+            if let Some(device) = device
+                && self.is_floating(ip.address).await?
+            {
+                let line = format!("ip address delete {} dev {device}", IpNet::from(ip.address));
+                self.host.run(&line, "").await?;
+                let script = format!("delete {}", table(ip.address));
+                self.host.nft(&script).await.ok(); // It exists only after a pause.
+            }
+            lock(&self.added).remove(&ip.address);
+            Ok(())
+        })
+    }
+}
+
+fn link(address: IpAddr) -> Result<Link, String> {
+    let found = Interfaces::read()?.link(address);
+    found.ok_or_else(|| "the address is not a host address on any of its subnets".to_owned())
+}
+
+fn table(address: IpAddr) -> String {
+    format!("table inet floating_ip_{address}").replace(['.', ':'], "_")
+}
+
+fn cannot_send(error: io::Error) -> String {
+    format!("cannot send on its subnet, which needs CAP_NET_RAW: {error}")
+}
+
+#[expect(clippy::disallowed_methods, reason = "on an I/O thread")]
+fn check_hook(file: &str) -> io::Result<()> {
+    for path in std::path::Path::new(file).ancestors() {
+        let metadata = std::fs::metadata(path)?;
+        if metadata.uid() != 0 || metadata.mode() & 0o122 != 0o100 {
+            let path = path.display();
+            return Err(io::Error::other(format!(
+                "{path} must be executable, and writable only by root"
+            )));
+        }
+    }
+    Ok(())
+}

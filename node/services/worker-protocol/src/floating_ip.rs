@@ -1,0 +1,99 @@
+//! A floating IP: an address that one worker's machine holds at a time. Managers choose the holder
+//! among the workers that report that they could hold it.
+
+use base::types::WorkerId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+pub const FLOATING_IPS_MAX: usize = 16;
+/// Maximum length of the reason in [`AddressStatus::Unable`].
+pub const REASON_CHARS_MAX: usize = 300;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FloatingIp {
+    pub address: IpAddr,
+    /// The name of a program on the machines that routes the address to its caller. None: the
+    /// holder announces the address on its subnet.
+    pub hook: Option<String>,
+    pub holder: Option<WorkerId>,
+    /// The index of the entry that chose the holder.
+    pub generation: u64,
+    pub phase: FloatingIpPhase,
+    /// The last report of each worker.
+    pub workers: BTreeMap<WorkerId, AddressStatus>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum FloatingIpPhase {
+    /// No machine has held it yet. The first one checks that no other host uses it.
+    New,
+    /// The holder has taken it.
+    Active,
+    /// The previous holder is leaving, and serves until the next one has taken it.
+    Handover,
+    /// The previous holder has failed, and the next one has not taken it yet.
+    Failover,
+    /// Another host used it when it was added. No machine takes it, even if that host goes down.
+    Refused,
+    /// It comes from a backup, and the original cluster may still use it. No machine takes it.
+    Restored,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AddressStatus {
+    /// The worker could hold the address.
+    Ready,
+    Holding,
+    /// It was chosen, but another host responds at the address.
+    InUse,
+    /// It cannot hold the address, for this reason.
+    Unable(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AddressReport {
+    pub address: IpAddr,
+    /// The generation that the worker has acted on.
+    pub generation: u64,
+    pub status: AddressStatus,
+}
+
+impl FloatingIp {
+    pub fn new(address: IpAddr, hook: Option<String>) -> Self {
+        FloatingIp {
+            address,
+            hook,
+            holder: None,
+            generation: 0,
+            phase: FloatingIpPhase::New,
+            workers: BTreeMap::new(),
+        }
+    }
+
+    /// Whether workers learn of it.
+    pub fn is_enabled(&self) -> bool {
+        !matches!(
+            self.phase,
+            FloatingIpPhase::Refused | FloatingIpPhase::Restored
+        )
+    }
+
+    /// The workers that can hold it while they are up, including the holder.
+    pub fn candidates(&self) -> impl Iterator<Item = WorkerId> {
+        self.workers
+            .iter()
+            .filter(move |(_, status)| {
+                self.is_enabled() && !matches!(status, AddressStatus::Unable(_))
+            })
+            .map(|(worker, _)| *worker)
+    }
+
+    /// Whether `worker` was replaced, but has not reported that it has released the address.
+    pub fn is_leaving(&self, worker: WorkerId) -> bool {
+        self.holder != Some(worker) && self.workers.get(&worker) == Some(&AddressStatus::Holding)
+    }
+}

@@ -1,0 +1,308 @@
+//! What a worker does about one floating IP. Pure.
+//!
+//! What it knows may be stale: it may have been cut off, or have just booted. So it claims the
+//! address outright only if it has just been chosen, or holds it and hears from the leader.
+//! Otherwise it probes first, and yields to whoever responds. That keeps the address up without
+//! managers, and keeps a former holder from stealing it.
+
+use base::types::WorkerId;
+use rt::Instant;
+use std::time::Duration;
+use worker_protocol::floating_ip::{
+    AddressReport, AddressStatus, FloatingIp, FloatingIpPhase as Phase, REASON_CHARS_MAX,
+};
+
+/// Interval of checks and probes.
+const TICK: Duration = Duration::from_secs(1);
+/// Interval at which a holder renews and announces the address.
+const RENEWAL: Duration = Duration::from_secs(5);
+/// A worker that the leader has heard within this time has not been replaced as unreachable.
+const CONTACT_MAX: Duration = Duration::from_secs(3);
+/// After this time in contact, a worker has learned what it has missed.
+const CATCH_UP: Duration = Duration::from_secs(10);
+/// How long a check may fail, as during a restart of the proxy.
+const FAILURE_GRACE: Duration = Duration::from_secs(3);
+/// Time for the previous holder to finish its requests. Clients repeat a SYN after one second.
+const HANDOVER_DELAY: Duration = Duration::from_millis(800);
+/// Longer than a hook may run. Also the pause after a failure.
+const TAKEOVER_MAX: Duration = Duration::from_secs(25);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Add or renew the address, and announce it.
+    Claim,
+    /// The same, unless another host responds at the address: then remove it.
+    ClaimIfFree,
+    /// Add or renew the address silently.
+    Renew,
+    /// The same, unless another host responds. An announcement could reach clients whose new
+    /// holder this machine does not reach.
+    RenewIfFree,
+    /// Let new connections wait for the next holder.
+    Pause,
+    Release,
+}
+
+pub(super) struct Decision {
+    /// The generation in the worker's files when it started.
+    saved_generation: Option<u64>,
+    /// The newest generation, and when the worker learned of it.
+    generation: (u64, Instant),
+    /// The generation that it has last claimed, and when it first did.
+    claimed: Option<(u64, Instant)>,
+    last_claim: Instant,
+    paused_generation: u64,
+    /// None after a start: an earlier process may have left the address.
+    status: Option<AddressStatus>,
+    /// When the holder acts again.
+    due: Instant,
+    last_out_of_contact: Instant,
+    last_passed_check: Option<Instant>,
+    /// Why it cannot hold the address, and until when.
+    problem: Option<(String, Instant)>,
+    former_holders: usize,
+}
+
+impl Decision {
+    pub(super) fn new(saved_generation: Option<u64>, now: Instant) -> Self {
+        Decision {
+            saved_generation,
+            generation: (0, now),
+            claimed: None,
+            last_claim: now,
+            paused_generation: 0,
+            status: None,
+            due: now,
+            last_out_of_contact: now,
+            last_passed_check: saved_generation.map(|_| now),
+            problem: None,
+            former_holders: 0,
+        }
+    }
+
+    /// Takes the result of a check whether this machine could serve the address.
+    pub(super) fn checked(&mut self, result: Result<(), String>, now: Instant) {
+        self.problem.take_if(|(_, until)| *until <= now);
+        match result {
+            Ok(()) => self.last_passed_check = Some(now),
+            Err(why) => {
+                if self
+                    .last_passed_check
+                    .is_none_or(|at| now.since(at) >= FAILURE_GRACE)
+                {
+                    self.problem = Some((why, now));
+                }
+                self.due = now.plus(TICK);
+            }
+        }
+    }
+
+    /// `heard` is when the leader last responded to this worker.
+    pub(super) fn step(
+        &mut self,
+        ip: &FloatingIp,
+        own: WorkerId,
+        heard: Instant,
+        now: Instant,
+    ) -> Option<Action> {
+        let is_in_contact = now.since(heard) < CONTACT_MAX;
+        if !is_in_contact {
+            self.last_out_of_contact = now;
+        }
+        // Until its release, a former holder may have attracted neighbours.
+        let former_holders = ip.workers.keys().filter(|id| ip.is_leaving(**id)).count();
+        if std::mem::replace(&mut self.former_holders, former_holders) > former_holders {
+            self.due = now;
+        }
+        if self.generation.0 != ip.generation {
+            (self.generation, self.due) = ((ip.generation, now), now);
+            if ip.phase == Phase::Handover {
+                self.due = now.plus(HANDOVER_DELAY);
+            }
+        }
+        if ip.holder != Some(own) {
+            return self.step_down(ip, now);
+        }
+        if now < self.due || self.problem.is_some() {
+            return None;
+        }
+        let is_recent = now.since(self.generation.1) < CONTACT_MAX;
+        self.due = now.plus(if is_in_contact && !is_recent {
+            RENEWAL
+        } else {
+            TICK
+        });
+        let is_just_chosen = is_recent && self.saved_generation != Some(ip.generation);
+        if ip.hook.is_some() {
+            return Some(self.hook_action(ip, is_just_chosen, now));
+        }
+        let is_moving = matches!(ip.phase, Phase::Handover | Phase::Failover);
+        Some(if is_just_chosen && is_moving {
+            Action::Claim
+        } else if !self.is_holding() {
+            Action::ClaimIfFree
+        } else if is_in_contact || is_just_chosen {
+            Action::Claim
+        } else {
+            Action::RenewIfFree
+        })
+    }
+
+    /// A cloud cannot be probed, and keeps its route across reboots. So the hook runs only after a
+    /// move, and once more when the hook of a previous holder must have ended.
+    fn hook_action(&self, ip: &FloatingIp, is_just_chosen: bool, now: Instant) -> Action {
+        let has_caught_up = now.since(self.last_out_of_contact) >= CATCH_UP;
+        let is_due = match self.first_claim(ip) {
+            None => ip.phase != Phase::Active && (is_just_chosen || has_caught_up),
+            Some(at) => has_caught_up && at == self.last_claim && now.since(at) >= TAKEOVER_MAX,
+        };
+        if is_due { Action::Claim } else { Action::Renew }
+    }
+
+    fn step_down(&mut self, ip: &FloatingIp, now: Instant) -> Option<Action> {
+        let waits = ip.phase == Phase::Handover && now.since(self.generation.1) < TAKEOVER_MAX;
+        if waits && self.is_holding() {
+            let paused = std::mem::replace(&mut self.paused_generation, ip.generation);
+            return (paused != ip.generation).then_some(Action::Pause);
+        }
+        (self.status != Some(AddressStatus::Ready)).then_some(Action::Release)
+    }
+
+    /// Takes the result of an action.
+    pub(super) fn done(
+        &mut self,
+        ip: &FloatingIp,
+        action: Action,
+        result: Result<AddressStatus, String>,
+        now: Instant,
+    ) {
+        let first_claim = self.first_claim(ip);
+        match result {
+            Ok(status) => self.status = Some(status),
+            // Neither is a reason to move an address that works.
+            Err(_) if action == Action::Pause => {}
+            Err(_) if action == Action::Claim && ip.hook.is_some() && first_claim.is_some() => {}
+            Err(why) => {
+                (self.status, self.problem) = (None, Some((why, now.plus(TAKEOVER_MAX))));
+            }
+        }
+        if matches!(action, Action::Claim | Action::ClaimIfFree) && self.is_holding() {
+            self.claimed = Some((ip.generation, first_claim.unwrap_or(now)));
+            self.last_claim = now;
+        }
+    }
+
+    /// What the managers' record lacks.
+    pub(super) fn report(&self, ip: &FloatingIp, own: WorkerId) -> Option<AddressReport> {
+        let status = match &self.problem {
+            Some((why, _)) => AddressStatus::Unable(why.chars().take(REASON_CHARS_MAX).collect()),
+            None => self.status.clone()?,
+        };
+        let completes_move =
+            status == AddressStatus::Holding && ip.holder == Some(own) && ip.phase != Phase::Active;
+        let is_due = if completes_move {
+            self.first_claim(ip).is_some()
+        } else {
+            ip.workers.get(&own) != Some(&status)
+        };
+        is_due.then_some(AddressReport {
+            address: ip.address,
+            generation: ip.generation,
+            status,
+        })
+    }
+
+    pub(super) fn next_step(&self, now: Instant) -> Instant {
+        let tick = now.plus(TICK);
+        if self.due > now {
+            self.due.min(tick)
+        } else {
+            tick
+        }
+    }
+
+    fn first_claim(&self, ip: &FloatingIp) -> Option<Instant> {
+        let (generation, at) = self.claimed?;
+        (generation == ip.generation).then_some(at)
+    }
+
+    fn is_holding(&self) -> bool {
+        self.status == Some(AddressStatus::Holding)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Action::{Claim, ClaimIfFree, Pause, Release, Renew, RenewIfFree};
+    use super::*;
+
+    const OWN: WorkerId = WorkerId(1);
+
+    fn at(second: u64) -> Instant {
+        Instant(Duration::from_secs(second))
+    }
+
+    fn granted(phase: Phase, hook: Option<&str>) -> FloatingIp {
+        FloatingIp {
+            holder: Some(OWN),
+            generation: 7,
+            phase,
+            ..FloatingIp::new([192, 0, 2, 100].into(), hook.map(str::to_owned))
+        }
+    }
+
+    /// A step in contact with the leader, whose action leaves the address on the machine.
+    fn step(decision: &mut Decision, ip: &FloatingIp, second: u64) -> Option<Action> {
+        let action = decision.step(ip, OWN, at(second), at(second))?;
+        decision.done(ip, action, Ok(AddressStatus::Holding), at(second));
+        Some(action)
+    }
+
+    #[test]
+    fn only_a_worker_that_was_just_chosen_takes_the_address_from_another_host() {
+        for (saved, phase, hook, expected) in [
+            (None, Phase::Failover, None, Claim),
+            (None, Phase::New, None, ClaimIfFree),
+            (None, Phase::Active, None, ClaimIfFree),
+            (Some(7), Phase::Failover, None, ClaimIfFree),
+            (None, Phase::Failover, Some("cloud"), Claim),
+            (Some(7), Phase::Failover, Some("cloud"), Renew),
+            (Some(7), Phase::Active, Some("cloud"), Renew),
+        ] {
+            let action = step(&mut Decision::new(saved, at(0)), &granted(phase, hook), 0);
+            assert_eq!(action, Some(expected), "{saved:?} {phase:?} {hook:?}");
+        }
+    }
+
+    #[test]
+    fn a_holder_probes_without_managers_and_serves_until_its_successor_does() {
+        let (mut decision, mut ip) = (Decision::new(None, at(0)), granted(Phase::Active, None));
+        step(&mut decision, &ip, 0);
+        assert_eq!(step(&mut decision, &ip, 5), Some(Claim));
+        assert_eq!(decision.step(&ip, OWN, at(5), at(10)), Some(RenewIfFree));
+        (ip.holder, ip.generation, ip.phase) = (Some(WorkerId(2)), 8, Phase::Handover);
+        assert_eq!(step(&mut decision, &ip, 11), Some(Pause));
+        assert_eq!(step(&mut decision, &ip, 12), None);
+        ip.phase = Phase::Active;
+        assert_eq!(step(&mut decision, &ip, 13), Some(Release));
+    }
+
+    #[test]
+    fn a_hook_runs_twice_after_a_move() {
+        let (mut decision, ip) = (
+            Decision::new(None, at(0)),
+            granted(Phase::Failover, Some("cloud")),
+        );
+        let runs = (0..200).filter(|second| step(&mut decision, &ip, *second) == Some(Claim));
+        assert_eq!(runs.count(), 2);
+    }
+
+    #[test]
+    fn only_a_lasting_failure_is_reported() {
+        let (mut decision, ip) = (Decision::new(Some(7), at(0)), granted(Phase::Active, None));
+        for second in 0..5 {
+            decision.checked(Err("no proxy".to_owned()), at(second));
+            assert_eq!(decision.report(&ip, OWN).is_some(), second >= 3);
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Holds the floating IPs that managers give to this worker. `decision` decides, and [`Addresses`]
+//! changes the machine.
+
+mod decision;
+
+use crate::manager_client::outbox::Outbox;
+use crate::traffic::{Catalog, Local};
+use base::types::WorkerId;
+use decision::{Action, Decision};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use rt::net::BoxFuture;
+use rt::{Clock, Instant};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use worker_protocol::floating_ip::{AddressStatus, FloatingIp};
+
+/// The kernel removes an address that is not renewed for this time. So it outlasts a restart of the
+/// worker, but disappears soon after a dead worker has been marked down and replaced.
+pub const LIFETIME: Duration = Duration::from_secs(40);
+/// See [`Addresses::pause`].
+pub const PAUSE_MAX: Duration = Duration::from_secs(3);
+
+/// The error is a sentence for the operator.
+pub type Outcome<'a, T> = BoxFuture<'a, Result<T, String>>;
+
+/// The addresses of a machine. Each method can be repeated.
+pub trait Addresses: Send + Sync {
+    /// Whether published ports would work at this address. Changes nothing.
+    fn check<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()>;
+
+    /// Whether another host on the subnet responds at the address.
+    fn probe<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, bool>;
+
+    /// Adds the address for [`LIFETIME`] from now.
+    fn add<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()>;
+
+    /// Updates the neighbours' caches, or runs the hook.
+    fn announce<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()>;
+
+    /// Drops the SYNs of new connections, for [`PAUSE_MAX`] or until the address is removed.
+    /// Clients repeat them and reach the next holder, while the move would have reset a connection.
+    fn pause<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()>;
+
+    /// Removes the address, if a worker has added it.
+    fn remove<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()>;
+}
+
+/// This worker's id and the record of an address. None: the worker must give it up.
+type Wanted = Option<(WorkerId, FloatingIp)>;
+
+#[derive(Clone)]
+pub(crate) struct FloatingIps {
+    pub(crate) clock: Clock,
+    pub(crate) addresses: Arc<dyn Addresses>,
+    pub(crate) outbox: Arc<Outbox>,
+    pub(crate) catalog: watch::Receiver<Catalog>,
+    pub(crate) local: watch::Receiver<Local>,
+    pub(crate) last_heartbeat: watch::Receiver<Instant>,
+}
+
+impl FloatingIps {
+    /// Follows each address separately, so that a slow hook delays no other one.
+    pub(crate) async fn run(self) {
+        let (mut catalog, mut local) = (self.catalog.clone(), self.local.clone());
+        let saved = catalog.borrow().floating_ips.clone();
+        let mut followed: BTreeMap<IpAddr, watch::Sender<Wanted>> = BTreeMap::new();
+        let mut running = FuturesUnordered::new();
+        loop {
+            let mut all = catalog.borrow_and_update().floating_ips.clone();
+            let (_, own) = catalog.borrow().identity();
+            if local.borrow_and_update().is_removed() {
+                all.clear();
+            }
+            for ip in &all {
+                followed.entry(ip.address).or_insert_with(|| {
+                    let (sender, wanted) = watch::channel(None);
+                    let old = saved.iter().find(|old| old.address == ip.address);
+                    running.push(self.follow(ip.clone(), old.map(|old| old.generation), wanted));
+                    sender
+                });
+            }
+            for (address, sender) in &followed {
+                let found = all.iter().find(|ip| ip.address == *address);
+                let wanted = found.map(|ip| (own, ip.clone()));
+                if *sender.borrow() != wanted {
+                    sender.send_replace(wanted);
+                }
+            }
+            let changed = tokio::select! {
+                biased; // Actions follow from the newest state.
+                changed = catalog.changed() => changed,
+                changed = local.changed(), if !followed.is_empty() => changed,
+                Some(address) = running.next() => {
+                    followed.remove(&address);
+                    Ok(())
+                }
+            };
+            if changed.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// For a worker that stops with its proxy, after [`FloatingIps::run`] has ended.
+    pub(crate) async fn release_all(&self) {
+        let all = self.catalog.borrow().floating_ips.clone();
+        for ip in &all {
+            self.addresses.remove(ip).await.ok(); // Otherwise it expires.
+        }
+    }
+
+    async fn follow(
+        &self,
+        mut ip: FloatingIp,
+        saved_generation: Option<u64>,
+        mut wanted: watch::Receiver<Wanted>,
+    ) -> IpAddr {
+        let mut decision = Decision::new(saved_generation, self.clock.now());
+        loop {
+            let checked = self.addresses.check(&ip).await;
+            let newest = wanted.borrow_and_update().clone();
+            let Some((own, newest)) = newest.filter(|(_, newest)| newest.hook == ip.hook) else {
+                self.addresses.remove(&ip).await.ok(); // Otherwise it expires.
+                return ip.address;
+            };
+            ip = newest;
+            let (heard, now) = (*self.last_heartbeat.borrow(), self.clock.now());
+            decision.checked(checked, now);
+            if let Some(action) = decision.step(&ip, own, heard, now) {
+                let result = self.carry_out(&ip, action).await;
+                if let Err(why) = &result {
+                    tracing::warn!(address = %ip.address, ?action, %why, "cannot change a floating IP");
+                }
+                decision.done(&ip, action, result, self.clock.now());
+            }
+            self.outbox
+                .report_address(ip.address, decision.report(&ip, own));
+            tokio::select! {
+                biased; // Both lead to the same step.
+                Ok(()) = wanted.changed() => {}
+                () = self.clock.sleep_until(decision.next_step(self.clock.now())) => {}
+            }
+        }
+    }
+
+    async fn carry_out(&self, ip: &FloatingIp, action: Action) -> Result<AddressStatus, String> {
+        if matches!(action, Action::ClaimIfFree | Action::RenewIfFree)
+            && self.addresses.probe(ip).await?
+        {
+            self.addresses.remove(ip).await?;
+            return Ok(AddressStatus::InUse);
+        }
+        match action {
+            Action::Claim | Action::ClaimIfFree => {
+                self.addresses.add(ip).await?;
+                self.addresses.announce(ip).await?;
+            }
+            Action::Renew | Action::RenewIfFree => self.addresses.add(ip).await?,
+            Action::Pause => self.addresses.pause(ip).await?,
+            Action::Release => {
+                self.addresses.remove(ip).await?;
+                return Ok(AddressStatus::Ready);
+            }
+        }
+        Ok(AddressStatus::Holding)
+    }
+}
