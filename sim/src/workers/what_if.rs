@@ -29,6 +29,8 @@ use workloads::salt::Salted;
 
 const FAULTS: usize = 3;
 const TOPICS: [&str; 2] = ["t1", "t2"];
+/// The services of a stack. Each one calls the next.
+const CHAIN: [&str; 3] = ["s-front", "s-app", "s-store"];
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Polls until the cluster must be quiet.
 const POLLS_MAX: u32 = 120;
@@ -89,7 +91,9 @@ impl Run<'_> {
     async fn ask_and_break(&mut self) -> Result<(), Failure> {
         self.draw_machines().await?;
         self.draw_services().await;
+        self.draw_stack().await;
         self.wait_until_quiet().await?;
+        self.check_stack()?;
         for topic in TOPICS {
             let replicas = self.rng.random_range(1..=self.cluster.plan.nodes);
             self.command(&format!("topic create {topic} -p 2 -r {replicas}"))
@@ -163,6 +167,41 @@ impl Run<'_> {
         }
     }
 
+    async fn draw_stack(&mut self) {
+        if self.rng.random_bool(0.6) {
+            return;
+        }
+        let first = self.rng.random_range(0..CHAIN.len());
+        for at in (0..CHAIN.len()).map(|step| (first + step) % CHAIN.len()) {
+            let name = CHAIN[at];
+            let mut spec = json!({ "name": name, "stack": "s", "command": ["sim", "ok"] });
+            spec["update"]["monitor_ms"] = json!(100);
+            if let Some(next) = CHAIN.get(at + 1) {
+                spec["env"]["NEXT_HOST"] = json!(next);
+            }
+            if at == 0 {
+                spec["replicas"] = json!(2);
+            } else if self.rng.random_bool(0.5) {
+                spec["volumes"] = json!([{ "volume": name, "target": "/data" }]);
+            }
+            let spec = serde_json::from_value(spec).expect("the specification is valid");
+            workers::send_command(self.cluster, fleet::Command::ServiceCreate { spec }).await;
+        }
+    }
+
+    /// The single-replica services of the stack must share a machine.
+    fn check_stack(&self) -> Result<(), Failure> {
+        let processes = self.cluster.process_log.runs();
+        let singles = processes.iter().filter(|process| {
+            process.ended.is_none() && CHAIN[1..].contains(&process.service.as_str())
+        });
+        let hosts = BTreeSet::from_iter(singles.map(|process| &process.host));
+        if hosts.len() > 1 {
+            return Err(failure!(Converged, "stack_scattered: it runs on {hosts:?}"));
+        }
+        Ok(())
+    }
+
     /// Runs all commands of the list. Their risks must be gone afterwards.
     async fn follow_advice(&self) -> Result<(), Failure> {
         let mut risks = self.ask::<RisksAnswer>("").await?.risks;
@@ -228,12 +267,7 @@ impl Run<'_> {
         }
         let processes = cluster.process_log.runs();
         for service in BTreeSet::from_iter(processes.iter().map(|process| &process.service)) {
-            let own = Vec::from_iter(
-                processes
-                    .iter()
-                    .filter(|process| process.service == *service),
-            );
-            self.check_service(service, &own, &answer, began, is_drain)?;
+            self.check_service(service, &processes, &answer, began, is_drain)?;
         }
         Ok(has_managers)
     }
@@ -313,34 +347,28 @@ impl Run<'_> {
     fn check_service(
         &self,
         name: &str,
-        processes: &[&TaskProcess],
+        all: &[TaskProcess],
         answer: &WhatIfAnswer,
         began: Duration,
         is_drain: bool,
     ) -> Result<(), Failure> {
         let recorder = &self.cluster.recorder;
+        let of = |name: &str| Vec::from_iter(all.iter().filter(|process| process.service == name));
+        let processes = of(name);
         let before = processes
             .iter()
             .filter(|process| {
                 process.started <= began && process.ended.is_none_or(|at| at >= began)
             })
             .count();
-        let count = |at| {
-            processes
-                .iter()
-                .filter(|process| process.is_running(at))
-                .count()
-        };
-        let mut ends = processes
-            .iter()
-            .filter_map(|process| process.ended)
-            .filter(|at| *at >= began);
-        let after = count(recorder.now());
-        let outage = match (ends.any(|at| count(at) == 0), after) {
-            (false, _) => ServiceOutage::None,
-            (true, 0) => ServiceOutage::UntilRepaired,
-            (true, _) => ServiceOutage::UntilReplaced,
-        };
+        let (mut outage, after) = observe(&processes, began, recorder.now());
+        for needed in CHAIN.into_iter().skip_while(|other| *other != name) {
+            let (inherited, _) = observe(&of(needed), began, recorder.now());
+            if before > 0 && inherited < outage {
+                recorder.sometimes("the outage of a caller was predicted");
+                outage = inherited;
+            }
+        }
         let effect = answer.services.iter().find(|service| service.name == name);
         let predicted = effect.map_or((ServiceOutage::None, before), |effect| {
             (effect.outage, effect.after)
@@ -397,6 +425,23 @@ impl Run<'_> {
             .await
             .map_err(|output| failure!("`{line}` failed: {output}"))
     }
+}
+
+/// The outage that the processes of a service show since `began`, and how many run `now`.
+fn observe(processes: &[&TaskProcess], began: Duration, now: Duration) -> (ServiceOutage, usize) {
+    let count = |at| {
+        processes
+            .iter()
+            .filter(|process| process.is_running(at))
+            .count()
+    };
+    let mut ends = processes.iter().filter_map(|process| process.ended);
+    let outage = match (ends.any(|at| at >= began && count(at) == 0), count(now)) {
+        (false, _) => ServiceOutage::None,
+        (true, 0) => ServiceOutage::UntilRepaired,
+        (true, _) => ServiceOutage::UntilReplaced,
+    };
+    (outage, count(now))
 }
 
 /// Runs a command until it has its answer. Either way, returns the last output.

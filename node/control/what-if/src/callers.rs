@@ -1,13 +1,13 @@
-//! Which services call which: as proxies have seen it, and as specifications suggest.
-//!
-//! Proxies see only declared ports, and a Compose file seldom declares that of its database. So
-//! addresses in variables and commands count too. No verdict depends on this guess.
+//! How an outage spreads to the services that depend on it, and to their stacks.
 
 use crate::Input;
+use crate::forecast::{is_job, is_out, running};
+use crate::machines::{Domain, Machines};
+use api_types::what_if::{Risk, ServiceEffect, ServiceOutage, StackRisk};
 use base::types::ServiceId;
 use scheduler::ClusterView;
-use service::Spec;
-use service::upstreams::slot_and_service;
+use scheduler::model::Service;
+use service::graph::Graph;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Most callers that are listed for a service.
@@ -15,79 +15,150 @@ const CALLERS_MAX: usize = 20;
 
 pub(crate) struct Callers<'a> {
     view: &'a ClusterView,
-    direct: BTreeMap<ServiceId, BTreeSet<ServiceId>>,
+    graph: Graph,
+    /// Peers that are out before any fault. They count against the quorum of their group.
+    missing_peers: BTreeSet<&'a str>,
 }
 
 impl<'a> Callers<'a> {
     pub(crate) fn new(input: &'a Input) -> Self {
         let view = &input.state.fleet.view;
-        let declared = view.services.values().flat_map(|caller| {
-            let spec = &caller.current.spec;
-            hosts(spec).filter_map(move |host| Some((caller.id, resolve(view, spec, host)?)))
-        });
-        let mut direct: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for (caller, called) in declared.chain(input.calls.iter().copied()) {
-            let callers = direct.entry(called).or_default();
-            if callers.len() <= CALLERS_MAX {
-                callers.insert(caller);
+        let services = || view.services.values().filter(|service| !service.removing);
+        let mut graph = Graph::new(services().map(|service| &*service.current.spec));
+        for (caller, called) in &input.calls {
+            if let Some((caller, called)) = view.services.get(caller).zip(view.services.get(called))
+            {
+                graph.add(name_of(caller), name_of(called), None);
             }
         }
-        Callers { view, direct }
+        let missing = services()
+            .filter(|service| !graph.peers(name_of(service)).is_empty() && is_out(view, service));
+        let missing_peers = missing.map(name_of).collect();
+        Callers {
+            view,
+            graph,
+            missing_peers,
+        }
     }
 
     /// The names of those that call `service`, then of their callers, and so on.
     pub(crate) fn of(&self, service: ServiceId) -> Vec<String> {
-        let (mut found, mut next) = (vec![service], 0);
-        while let Some(&called) = found.get(next) {
-            for caller in self.direct.get(&called).into_iter().flatten() {
-                if found.len() <= CALLERS_MAX && !found.contains(caller) {
-                    found.push(*caller);
+        let name = self.view.services.get(&service).map_or("", name_of);
+        let callers = self.graph.callers(name).into_iter();
+        callers.take(CALLERS_MAX).map(str::to_owned).collect()
+    }
+
+    /// Gives each service the longest outage among its own and those of its dependencies.
+    pub(crate) fn propagate(&self, effects: &mut Vec<ServiceEffect>) {
+        let mut inherited = BTreeMap::new();
+        for (outage, until) in [
+            (ServiceOutage::UntilReplaced, "a replacement runs"),
+            (ServiceOutage::UntilRepaired, "the fault is repaired"),
+        ] {
+            let down = effects.iter().filter(|effect| effect.outage <= outage);
+            for (service, cause) in self.failing(down.map(|effect| effect.name.as_str()).collect())
+            {
+                let (name, tasks) = (name_of(service), running(self.view, service.id).count());
+                let effect = ServiceEffect {
+                    name: name.to_owned(),
+                    outage,
+                    cause: Some(cause.to_owned()),
+                    before: tasks,
+                    after: tasks,
+                    callers: self.of(service.id),
+                    summary: format!("Out until {until}, because it needs {cause}."),
+                };
+                inherited.insert(name, effect);
+            }
+        }
+        for own in effects.iter_mut() {
+            if let Some(effect) = inherited.remove(own.name.as_str()) {
+                *own = ServiceEffect {
+                    after: own.after,
+                    ..effect
+                };
+            }
+        }
+        effects.extend(inherited.into_values());
+    }
+
+    /// For each stack, the machines whose loss stops one of its services until they are repaired.
+    /// `recovers` says whether a service with a risk runs again without a domain.
+    pub(crate) fn stacks<'m>(
+        &self,
+        machines: &Machines<'m>,
+        risks: &[Risk],
+        recovers: impl Fn(ServiceId, Domain<'m>) -> bool,
+    ) -> Vec<StackRisk> {
+        let services = || {
+            self.view
+                .services
+                .values()
+                .filter(|service| !service.removing)
+        };
+        let names = services().filter_map(|service| service.current.spec.stack.as_ref());
+        let mut stacks: BTreeMap<&String, BTreeSet<&str>> =
+            names.map(|name| (name, BTreeSet::new())).collect();
+        for machine in &machines.all {
+            let mut lost: Vec<&Service> = Vec::new();
+            for risk in risks
+                .iter()
+                .filter(|risk| risk.causes.iter().any(|cause| cause == machine.name))
+            {
+                if risk.name == "managers" {
+                    lost.extend(
+                        services().filter(|service| service.current.spec.builtin.is_some()),
+                    );
+                } else if let Some(name) = risk.name.strip_prefix("service/") {
+                    lost.extend(self.view.services.named(name).filter(|service| {
+                        is_split(service) && !service.current.spec.volumes.is_empty()
+                            || !recovers(service.id, Domain::Machine(machine.name))
+                    }));
                 }
             }
-            next += 1;
+            let down = BTreeSet::from_iter(lost.iter().copied().map(name_of));
+            let is_down = |name: &str| down.contains(name) || self.missing_peers.contains(name);
+            lost.retain(|service| !self.graph.has_quorum(name_of(service), is_down));
+            lost.extend(self.failing(down).into_iter().map(|(service, _)| service));
+            for stack in lost
+                .into_iter()
+                .filter_map(|service| service.current.spec.stack.as_ref())
+            {
+                stacks.entry(stack).or_default().insert(machine.name);
+            }
         }
-        let services = found[1..]
-            .iter()
-            .filter_map(|id| self.view.services.get(id));
-        services
-            .map(|service| service.current.spec.name.clone())
-            .collect()
+        let stacks = stacks.into_iter().map(|(name, machines)| StackRisk {
+            name: name.clone(),
+            fatal_machines: machines.into_iter().map(str::to_owned).collect(),
+        });
+        stacks.collect()
+    }
+
+    /// The running services that fail with those in `down`, each with its root cause.
+    fn failing(&self, down: BTreeSet<&str>) -> Vec<(&'a Service, &str)> {
+        let is_hit = |peer: &&str| down.iter().any(|name| self.graph.are_peers(name, peer));
+        let missing = self.missing_peers.iter().copied().filter(is_hit);
+        let mut all: BTreeSet<&str> = missing.collect();
+        all.extend(down);
+        let failing = self
+            .graph
+            .failing(&all)
+            .into_iter()
+            .filter_map(|(name, cause)| {
+                let service = self.view.services.named(name)?;
+                let runs = running(self.view, service.id).next().is_some();
+                (runs && !is_job(&service.current.spec)).then_some((service, cause))
+            });
+        failing.collect()
     }
 }
 
-fn resolve(view: &ClusterView, caller: &Spec, host: &str) -> Option<ServiceId> {
-    let name = slot_and_service(host)?.1.replace('_', "-");
-    let in_stack = caller
-        .stack
-        .as_ref()
-        .and_then(|stack| view.services.named(&format!("{stack}-{name}")));
-    Some(in_stack.or_else(|| view.services.named(&name))?.id)
+/// Whether each replica has data that the others lack.
+pub(crate) fn is_split(service: &Service) -> bool {
+    let spec = &service.current.spec;
+    advice::State::of(spec).is_split(spec)
 }
 
-/// The hosts in `db:5432`, `postgres://user@db/shop` and `DB_HOST=db`.
-fn hosts(spec: &Spec) -> impl Iterator<Item = &str> {
-    let texts = spec
-        .upstreams
-        .iter()
-        .chain(spec.env.values())
-        .chain(&spec.command);
-    let words = texts.flat_map(|text| text.split([' ', ',', ';', '=', '"', '\'']));
-    let addresses = words.filter_map(|word| match word.split_once("://") {
-        Some((_, rest)) => rest
-            .split(['/', '?'])
-            .next()?
-            .rsplit('@')
-            .next()?
-            .split(':')
-            .next(),
-        None => word
-            .split_once(':')
-            .filter(|(_, port)| port.parse::<u16>().is_ok())
-            .map(|(host, _)| host),
-    });
-    let named = spec
-        .env
-        .iter()
-        .filter(|(key, _)| key.to_ascii_uppercase().contains("HOST"));
-    addresses.chain(named.map(|(_, value)| value.as_str()))
+fn name_of(service: &Service) -> &str {
+    &service.current.spec.name
 }

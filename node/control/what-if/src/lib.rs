@@ -41,6 +41,10 @@ pub struct Input {
     pub calls: BTreeSet<(ServiceId, ServiceId)>,
     /// Milliseconds since the Unix epoch, not before any time stamp in the state.
     pub now_ms: u64,
+    /// The setting `workers.down_after_ms`.
+    pub down_after_ms: u64,
+    /// Whether the feature level allows early replacement.
+    pub replaces_early: bool,
 }
 
 #[derive(Clone, Debug)]

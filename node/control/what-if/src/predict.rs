@@ -1,6 +1,6 @@
 //! The effects of given faults on the cluster as it is now.
 
-use crate::callers::Callers;
+use crate::callers::{Callers, is_split};
 use crate::forecast::{Forecast, HORIZON_MS, Work, is_job, is_out, pending, running};
 use crate::machines::{Machines, Selection};
 use crate::{Input, majorities, words};
@@ -8,9 +8,10 @@ use api_types::what_if::{
     ServiceEffect, ServiceOutage, TaskEffect, VolumeEffect, WhatIfAnswer, WhatIfRequest,
 };
 use base::error::{Code, Error};
+use base::knobs::Knobs;
 use base::types::{NodeId, WorkerId};
 use scheduler::model::{Service, Status, Task};
-use scheduler::{Change, ClusterView, Explainer};
+use scheduler::{Change, ClusterView, Explainer, failover};
 use service::spec::Mode;
 use service::status::Availability;
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,6 +86,16 @@ impl<'a> Faults<'a> {
         self.down.workers.contains(&worker) || self.drained.workers.contains(&worker)
     }
 
+    /// Whether the managers mark the failed workers unreachable before they are down.
+    fn is_detected_early(&self, input: &Input) -> bool {
+        let workers = input.state.fleet.view.workers.values();
+        let ready = Vec::from_iter(workers.filter(|worker| worker.status == Status::Ready));
+        let gone = ready
+            .iter()
+            .filter(|worker| worker.is_gone() || self.down.workers.contains(&worker.id));
+        input.replaces_early && !failover::is_mass_failure(gone.count(), ready.len())
+    }
+
     fn describe(&self) -> String {
         let parts = [
             (&self.drained.names, "is drained", "are drained"),
@@ -138,6 +149,8 @@ fn add_services(answer: &mut WhatIfAnswer, input: &Input, faults: &Faults<'_>, a
     let (before, callers) = (&input.state.fleet.view, Callers::new(input));
     let has_managers = answer.managers.has_majority;
     let mut explainer = Explainer::new(&after.view, &after.context);
+    let is_early = faults.is_detected_early(input);
+    let lease_ms = Knobs::default().worker_lease.as_millis() as u64;
     let (mut out_already, mut hit_count) = (Vec::new(), 0);
     for service in before.services.values().filter(|service| !service.removing) {
         let spec = &service.current.spec;
@@ -155,13 +168,17 @@ fn add_services(answer: &mut WhatIfAnswer, input: &Input, faults: &Faults<'_>, a
             Some((task.slot, task.worker.filter(is_hit)?))
         });
         let hit = BTreeMap::from_iter(hit);
-        if hit.is_empty() {
+        if hit.is_empty() && (has_managers || spec.builtin.is_none()) {
             continue;
         }
         hit_count += hit.len();
-        answer
-            .services
-            .push(service_effect(service, before, after, &callers));
+        let mut effect = service_effect(service, before, after, &callers);
+        let crashes = hit.values().any(|id| !faults.drained.workers.contains(id));
+        if effect.outage == ServiceOutage::UntilReplaced && crashes {
+            let seconds = failover::wait_ms(spec, input.down_after_ms, lease_ms, is_early) / 1_000;
+            effect.summary += &format!(" Failover begins after about {seconds} s.");
+        }
+        answer.services.push(effect);
         let places = BTreeMap::from_iter(
             running(&after.view, service.id).filter_map(|task| Some((task.slot, task.worker?))),
         );
@@ -195,9 +212,10 @@ fn add_services(answer: &mut WhatIfAnswer, input: &Input, faults: &Faults<'_>, a
             });
         }
     }
+    callers.propagate(&mut answer.services);
     answer
         .services
-        .sort_by(|a, b| (a.outage, &a.name).cmp(&(b.outage, &b.name)));
+        .sort_by(|a, b| (a.outage, &a.cause, &a.name).cmp(&(b.outage, &b.cause, &b.name)));
     answer.tasks.sort_by_key(|task| task.to.is_some());
     answer
         .notes
@@ -237,6 +255,16 @@ fn service_effect(
         )
     } else if forecast.interrupted.contains(&id) {
         (ServiceOutage::UntilReplaced, "Out until a replacement runs")
+    } else if is_split(service) && after < before {
+        (
+            ServiceOutage::UntilRepaired,
+            "Lacks part of its data until the fault is repaired",
+        )
+    } else if is_split(service) {
+        (
+            ServiceOutage::UntilReplaced,
+            "Loses the data of the replicas that are replaced",
+        )
     } else {
         (ServiceOutage::None, "Keeps running")
     };
@@ -254,6 +282,7 @@ fn service_effect(
     ServiceEffect {
         name: spec.name.clone(),
         outage,
+        cause: None,
         before,
         after,
         callers,

@@ -104,6 +104,9 @@ pub(crate) fn add<'a>(
         }
         answer.risks.push(risk);
     }
+    answer.stacks = callers.stacks(machines, &answer.risks, |id, domain| {
+        outcomes.get(&(id, domain)) == Some(&true)
+    });
 }
 
 /// Replicas with separate data keep responding, but each machine has the only copy of a part.
@@ -190,7 +193,7 @@ fn try_domains<'a>(
         }
         let mut after = settled.clone();
         after.change_workers(&nodes.workers, |worker| worker.status = Status::Down);
-        if !after.settle(0, &mut work) {
+        if !after.settle(HORIZON_MS, &mut work) {
             notes.push(format!("The scheduler reached its limit of work at {domain}. The list is whole, but may not say whether tasks are replaced."));
             break;
         }

@@ -258,10 +258,13 @@ fn database_names_its_callers_and_is_never_scaled() {
         spec.env = [("NAME".into(), "db".into())].into()
     });
     assert_eq!(input.ask("", "m1", "").services[0].callers, ["app", "web"]);
-    assert_eq!(input.ask("m1", "", "").outages, ["service/db"]);
+    assert_eq!(
+        input.ask("m1", "", "").outages,
+        ["service/db", "service/app", "service/web"]
+    );
     assert_eq!(
         input.ask("", "", "m1").outages,
-        ["service/db", "volume/data"]
+        ["service/db", "service/app", "service/web", "volume/data"]
     );
     let risk = input.risk("service/db");
     assert!(
@@ -277,6 +280,40 @@ fn database_names_its_callers_and_is_never_scaled() {
         .unwrap()
         .status = Status::Down;
     assert!(input.risk("service/db").effect.starts_with("Already now"));
+}
+
+#[test]
+fn a_stack_has_the_fatal_machines_of_its_volumes_and_of_its_dependencies() {
+    fn stateful(spec: &mut Spec) {
+        with_volume(spec);
+        spec.volumes[0].volume.clone_from(&spec.name);
+        spec.stack = Some(spec.name[..1].to_owned());
+        spec.placement.peer_group = spec.name.starts_with('k').then(|| "k".to_owned());
+    }
+    let mut input = cluster("aaa", 3);
+    for name in ["a-db", "a-app", "b-app", "k-1", "k-2", "k-3"] {
+        input.service(name, 1, stateful);
+    }
+    let fatal = |input: &Input| {
+        let stacks = risks(input).stacks.into_iter();
+        Vec::from_iter(stacks.map(|stack| stack.fatal_machines.join(" ")))
+    };
+    assert_eq!(fatal(&input), ["m1", "m2", ""]);
+    input.calls.insert((ServiceId(3), ServiceId(1)));
+    assert_eq!(fatal(&input), ["m1", "m1 m2", ""]);
+    input.assume_down(WorkerId(3));
+    assert_eq!(fatal(&input)[2], "m1 m2");
+}
+
+#[test]
+fn failover_is_early_unless_many_machines_fail() {
+    let mut input = cluster("abcde", 5);
+    (input.down_after_ms, input.replaces_early) = (30_000, true);
+    input.service("web", 1, |spec| spec.failover.delay_ms = 1_000);
+    for (down, wait) in [("m1", "about 5 s"), ("m1 m2", "about 31 s")] {
+        assert!(input.ask(down, "", "").services[0].summary.contains(wait));
+    }
+    assert!(!input.risk("service/web").effect.contains("repaired"));
 }
 
 #[test]

@@ -60,7 +60,7 @@ pub struct ManagersEffect {
     pub summary: String,
 }
 
-/// For how long a service has no running task.
+/// For how long a service, or one that it needs, has no running task.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
@@ -78,6 +78,9 @@ pub enum ServiceOutage {
 pub struct ServiceEffect {
     pub name: String,
     pub outage: ServiceOutage,
+    /// The service that causes the outage, if that is a direct or indirect dependency.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
     /// Tasks that run now.
     pub before: usize,
     /// Tasks that run when the cluster has done what it can.
@@ -131,10 +134,20 @@ pub struct RisksAnswer {
     /// The zones that were tried, as `zone=NAME`.
     pub zones: Vec<String>,
     pub risks: Vec<Risk>,
+    #[serde(default)]
+    pub stacks: Vec<StackRisk>,
     /// Assumptions and further findings, for people.
     pub notes: Vec<String>,
     #[serde(flatten)]
     pub fresh: ReadHeader,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StackRisk {
+    pub name: String,
+    /// The loss of any of these stops a service of the stack until the machine is repaired. A
+    /// service whose peers keep their quorum does not count.
+    pub fatal_machines: Vec<String>,
 }
 
 /// Something that the loss of one machine or zone stops.

@@ -13,6 +13,8 @@ const sentence = (text) => text.split("`").map((part, at) => (at % 2 ? html`<cod
 const notes = (answer) => answer.notes.map((note) => html`<p class="note dim">${sentence(note)}</p>`);
 const waiting = (error) => html`<p class="empty" role="status">${error?.message ?? "Loading…"}</p>`;
 
+const fatal = (stack) => html`<p>Stack ${stack.name} cannot fail over from ${stack.fatal_machines.join(", ")}.</p>`;
+
 const row = (kind, name, content) => html`
   <li><b class="state ${kind}"><${Mark} kind=${kind} />${name}</b><div>${content}</div></li>
 `;
@@ -39,6 +41,7 @@ export function WhatIf({ target }) {
     <section>
       <h2>Single points of failure</h2>
       ${value.risks.length === 0 && html`<p class="empty">None.</p>`}
+      ${value.stacks?.filter((stack) => stack.fatal_machines.length > 0).map(fatal)}
       <ul class="effects">${value.risks.map((risk) => row("bad", risk.name, advice(risk)))}</ul>
       ${notes(value)}
     </section>

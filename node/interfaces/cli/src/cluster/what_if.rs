@@ -56,7 +56,21 @@ fn of_risks(answer: &RisksAnswer, accept: &[String]) -> Verdict {
     if !answer.zones.is_empty() {
         text += &format!(" and each zone ({})", answer.zones.len());
     }
-    text += ".\n\n";
+    text += ".\n";
+    for stack in answer
+        .stacks
+        .iter()
+        .filter(|stack| !stack.fatal_machines.is_empty())
+    {
+        let (name, fatal) = (&stack.name, &stack.fatal_machines);
+        let line = format!(
+            "Stack {name} cannot fail over from {} of them: {}.",
+            fatal.len(),
+            fatal.join(", ")
+        );
+        text += &paragraph("", &line);
+    }
+    text += "\n";
     for risk in &open {
         text += &format!(
             "{}\n{}{}",
@@ -143,10 +157,17 @@ fn of_faults(answer: &WhatIfAnswer, accept: &[String]) -> Verdict {
         text += &(table::table(&["task", "from", "to"], rows) + "\n");
     }
     text += &notes(&answer.notes, accept, |name| answer.outages.contains(name));
+    // To accept the outage of a service is to accept what follows from it.
+    let implied = Vec::from_iter(answer.services.iter().filter_map(|service| {
+        let cause = format!("service/{}", service.cause.as_ref()?);
+        accept
+            .contains(&cause)
+            .then(|| format!("service/{}", service.name))
+    }));
     let (accepted, open): (Vec<&String>, Vec<&String>) = answer
         .outages
         .iter()
-        .partition(|name| accept.contains(name));
+        .partition(|name| accept.contains(name) || implied.contains(name));
     text += &accepted_line(&accepted);
     text += &match (open.is_empty(), accepted.is_empty()) {
         (true, true) => "No outage.\n".to_owned(),
