@@ -29,7 +29,7 @@ pub struct Endpoints {
     drained: BTreeSet<WorkerId>,
     services: BTreeMap<ServiceId, (u64, ServiceEndpoints)>,
     floating_ips: Vec<FloatingIp>,
-    /// The hosts of the workers, and the entry at which they were seen to change.
+    /// The addresses of the workers, and the entry at which they were seen to change.
     workers: (u64, BTreeMap<WorkerId, String>),
     /// The same for the workers that are unreachable or down.
     unreachable: (u64, BTreeSet<WorkerId>),
@@ -90,11 +90,17 @@ impl Endpoints {
             self.floating_ips = cluster.fleet.enabled_floating_ips().cloned().collect();
             self.changed = cluster.index;
         }
-        let hosts = worker_hosts(&cluster.fleet);
-        let known = self.workers.1.iter().map(|(id, host)| (*id, host.as_str()));
-        if self.index == 0 || !known.eq(hosts.iter().copied()) {
-            let hosts = hosts.into_iter().map(|(id, host)| (id, host.to_owned()));
-            self.workers = (cluster.index, hosts.collect());
+        let addresses = worker_addresses(&cluster.fleet);
+        let known = self
+            .workers
+            .1
+            .iter()
+            .map(|(id, address)| (*id, address.as_str()));
+        if self.index == 0 || !known.eq(addresses.iter().copied()) {
+            let addresses = addresses
+                .into_iter()
+                .map(|(id, address)| (id, address.to_owned()));
+            self.workers = (cluster.index, addresses.collect());
             self.changed = cluster.index;
         }
         let workers = cluster.fleet.view.workers.values();
@@ -136,6 +142,13 @@ impl Endpoints {
         }
         self.synced.insert(worker, self.index);
         let changed = self.services.values().filter(|(at, _)| *at > after);
+        let (mut hosts, mut worker_ports) = (BTreeMap::new(), BTreeMap::new());
+        for (id, address) in self.workers.1.iter().filter(|_| self.workers.0 > after) {
+            if let Some((host, port)) = address.rsplit_once(':') {
+                hosts.insert(*id, host.to_owned());
+                worker_ports.extend(port.parse::<u16>().ok().map(|port| (*id, port)));
+            }
+        }
         Some(EndpointsAnswer {
             index: self.index,
             balancer: self.balancer.clone(),
@@ -143,20 +156,21 @@ impl Endpoints {
             changed: changed.map(|(_, service)| part(service, worker)).collect(),
             floating_ips: self.floating_ips.clone(),
             services: self.services.keys().copied().collect(),
-            workers: (self.workers.0 > after).then(|| self.workers.1.clone()),
+            workers: (self.workers.0 > after).then_some(hosts),
+            worker_ports,
             unreachable: (self.unreachable.0 > after).then(|| self.unreachable.1.clone()),
         })
     }
 }
 
-/// The hosts that may connect to containers. Without containers, a new worker wakes no other one.
-fn worker_hosts(fleet: &Fleet) -> Vec<(WorkerId, &str)> {
+/// Who may connect to containers. Without containers, a new worker wakes no other one.
+fn worker_addresses(fleet: &Fleet) -> Vec<(WorkerId, &str)> {
     if fleet.specs.values().all(|spec| spec.image.is_none()) {
         return Vec::new();
     }
     let workers = fleet.worker_details.iter();
     workers
-        .filter_map(|(id, details)| Some((*id, details.address.rsplit_once(':')?.0)))
+        .map(|(id, details)| (*id, details.address.as_str()))
         .collect()
 }
 

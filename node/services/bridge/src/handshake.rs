@@ -9,7 +9,7 @@ use crate::gateway::set_options;
 use crate::netlink::{self, attribute};
 use base::sync::lock;
 use nix::sys::socket::{setsockopt, sockopt};
-use rt::net::BoxFuture;
+use rt::net::{BoxFuture, SocketWrapper};
 use rt::{Clock, Stream};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::collections::BTreeMap;
@@ -166,7 +166,8 @@ impl Handshakes {
             syn,
             is_released: false,
         };
-        Some(Box::new(Deferred::Held(Box::pin(held.release()))))
+        let deferred: Box<dyn SocketWrapper> = Box::new(Deferred::Held(Box::pin(held.release())));
+        Some(Box::new(deferred))
     }
 
     /// Passes an accepted connection to the stream that waits for it, or returns it. The caller's
@@ -236,6 +237,15 @@ impl Deferred {
             Deferred::Released(Some(stream)) => Ok(Pin::new(stream)),
             _ => Err(io::ErrorKind::NotConnected.into()),
         })
+    }
+}
+
+impl SocketWrapper for Deferred {
+    fn socket(&self) -> Option<&TcpStream> {
+        match self {
+            Deferred::Held(_) => None,
+            Deferred::Released(stream) => stream.as_ref(),
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 //! that finds no task or no room is dropped.
 
 use crate::datagrams::{self, BYTES_MAX, Client};
-use crate::gateway::{self, ERROR_PAUSE};
+use crate::gateway::ERROR_PAUSE;
 use crate::resolver::Resolver;
 use crate::sessions::{Balancer, Destination, Sessions};
 use crate::sockets::InUse;
@@ -20,7 +20,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::Interest;
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::UdpSocket;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -197,17 +197,12 @@ impl Relay {
         let Access::Tunnel { worker, .. } = backend.access else {
             return datagrams::connect(address).await.map(Server::Socket);
         };
-        let dial = || async move {
-            let stream = TcpStream::connect(address).await?;
-            gateway::set_options(&stream)?;
-            Ok(Box::new(stream) as Stream)
-        };
         let request = Request {
             task,
             port,
             is_udp: true,
         };
-        let opening = self.proxy.tunnels().open(dial, worker, request);
+        let opening = self.proxy.open_tunnel(worker, address.to_string(), request);
         Ok(Server::Tunnel(Framed::new(opening.await?)))
     }
 

@@ -24,8 +24,6 @@ use tokio_util::sync::CancellationToken;
 const TUNNELS_MAX: u64 = 32_768;
 /// Timeout of the handshake with the request, and of the connection to the container.
 const OPEN_MAX: Duration = Duration::from_secs(5);
-/// Bytes that are read at once in each direction: one record of TLS.
-const BUFFER_BYTES: usize = 16 << 10;
 
 /// Clones share the limits.
 #[derive(Clone)]
@@ -55,12 +53,14 @@ impl TunnelServer {
                 self.context.clock.sleep(ERROR_PAUSE).await;
                 continue;
             };
+            let from = SocketAddr::new(from.ip().to_canonical(), from.port());
+            self.context.proxy.links.accepted(&from.to_string());
             let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
                 continue;
             };
             let this = self.clone();
             self.context.tasks.spawn_unfinished(async move {
-                if let Err(error) = this.forward(stream, from.ip()).await {
+                if let Err(error) = this.forward(stream, from).await {
                     tracing::debug!(%from, %error, "a tunnel has failed");
                 }
                 drop(place);
@@ -68,7 +68,7 @@ impl TunnelServer {
         }
     }
 
-    async fn forward(&self, stream: TcpStream, from: IpAddr) -> io::Result<()> {
+    async fn forward(&self, stream: TcpStream, from: SocketAddr) -> io::Result<()> {
         let accepting = Box::pin(self.accept(stream, from));
         let accepted = self.context.clock.timeout(OPEN_MAX, accepting).await;
         let (mut tunnel, request) = accepted.map_err(io::Error::other)??;
@@ -81,18 +81,16 @@ impl TunnelServer {
             return exchange_datagrams(tunnel, &container).await;
         }
         let connecting = TcpStream::connect(address);
-        let Ok(Ok(mut container)) = self.context.clock.timeout(OPEN_MAX, connecting).await else {
+        let Ok(Ok(container)) = self.context.clock.timeout(OPEN_MAX, connecting).await else {
             return respond(&mut tunnel, false).await;
         };
         gateway::set_options(&container)?;
         respond(&mut tunnel, true).await?;
-        let bytes = BUFFER_BYTES;
-        tokio::io::copy_bidirectional_with_sizes(&mut tunnel, &mut container, bytes, bytes).await?;
-        Ok(())
+        proxy::tunnel::forward(tunnel, Box::new(container)).await
     }
 
     /// The handshakes of one address get at most half of the places.
-    async fn accept(&self, stream: TcpStream, from: IpAddr) -> io::Result<(Stream, Request)> {
+    async fn accept(&self, stream: TcpStream, from: SocketAddr) -> io::Result<(Stream, Request)> {
         // Masquerading gives it the address of a worker.
         if rt::real::container_mark::is_from_container(&stream) {
             return Err(io::Error::other("the caller is a container"));
@@ -100,18 +98,21 @@ impl TunnelServer {
         let proxy = &self.context.proxy;
         let counted = self
             .strangers
-            .add(from, self.places.available_permits() + 1);
+            .add(from.ip(), self.places.available_permits() + 1);
         let _counted = counted.ok_or_else(|| io::Error::other("too many handshakes"))?;
         gateway::set_options(&stream)?;
         let incoming = proxy.tunnels().accept(Box::new(stream)).await?;
         let is_peer = match incoming.worker {
             Some(worker) => proxy.table().peers.contains_key(&worker),
-            None => self.is_address_of_worker(from.to_canonical()).await,
+            None => self.is_address_of_worker(from.ip()).await,
         };
         if !is_peer {
             return Err(io::Error::other("the caller is no known worker"));
         }
-        Ok((incoming.stream, incoming.request))
+        let stream = proxy
+            .links
+            .watch_caller(incoming.stream, &from.to_string(), incoming.worker);
+        Ok((stream, incoming.request))
     }
 
     /// All that tells a worker from a stranger in a cluster without certificates.

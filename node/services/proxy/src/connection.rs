@@ -6,6 +6,7 @@ use crate::listener::{Proxy, Shared};
 use crate::measured::Measured;
 use crate::outlier::Sample;
 use crate::pool::{Choice, Nobody, Target};
+use crate::relay::Remote;
 use crate::response_time::ResponseTime;
 use crate::routing::{self, Routing};
 use crate::tunnel::{Access, Request};
@@ -138,7 +139,7 @@ pub(crate) async fn forward(
     address: Option<IpAddr>,
     target: Target,
     mut routing: Option<Routing>,
-    client: Stream,
+    mut client: Stream,
 ) {
     let Ok(call) = Measured::begin(&shared, &proxy.clock, caller, None) else {
         return;
@@ -166,7 +167,7 @@ pub(crate) async fn forward(
     let time = ResponseTime::new(clock);
     let ended = tokio::select! {
         biased; // Data before the end of the idle time.
-        ended = exchange(&place, caller, &time, limits.idle_max, client, server, &call) => ended,
+        ended = exchange(&place, caller, &time, limits.idle_max, &mut client, server, &call) => ended,
         () = time.passed(timeouts.response_ms.map(Duration::from_millis)) => {
             call.timed_out();
             failed();
@@ -178,6 +179,10 @@ pub(crate) async fn forward(
     };
     if let Err(error) = ended {
         tracing::debug!(task = %place.choice.task, %error, "a forwarded connection has failed");
+        if crate::links::is_lost(&error) {
+            shared.pool().silent(place.choice.task, clock.now());
+            rt::net::reset(client);
+        }
     }
 }
 
@@ -371,32 +376,31 @@ pub(crate) fn is_own_fault(error: &io::Error) -> bool {
 /// Opens a connection to a task. This may take any time.
 pub(crate) fn open(proxy: &Proxy, choice: &Choice) -> BoxFuture<'static, io::Result<Stream>> {
     let Access::Tunnel { worker, .. } = choice.access else {
-        return Box::pin(dial(proxy, choice));
+        return dial(proxy, choice);
     };
     let request = Request {
         task: choice.task,
         port: choice.target,
         is_udp: false,
     };
-    let (proxy, choice) = (proxy.clone(), choice.clone());
-    Box::pin(async move {
-        let dial = || {
-            proxy
-                .tunnels()
-                .observe(&choice.address, dial(&proxy, &choice))
-        };
-        proxy.tunnels().open(dial, worker, request).await
-    })
+    proxy.open_tunnel(worker, choice.address.clone(), request)
 }
 
 /// Connects to a task, or to the worker in front of it. This may take any time.
-pub(crate) fn dial(
-    proxy: &Proxy,
-    choice: &Choice,
-) -> impl Future<Output = io::Result<Stream>> + use<> {
+pub(crate) fn dial(proxy: &Proxy, choice: &Choice) -> BoxFuture<'static, io::Result<Stream>> {
     let (net, address) = (proxy.net.clone(), choice.address.clone());
+    if let Access::Tunnel { worker, .. } = choice.access {
+        return Remote::new(proxy, worker, address).dial();
+    }
     let is_allowed = allowed_ips(choice.is_local, proxy.limits.allows_loopback);
-    async move { net.connect_if(&address, is_allowed).await }
+    let links = (!choice.is_local).then(|| proxy.links.clone());
+    Box::pin(async move {
+        let stream = net.connect_if(&address, is_allowed).await?;
+        Ok(match links {
+            Some(links) => links.watch_task(stream, &address),
+            None => stream,
+        })
+    })
 }
 
 /// The addresses that a task may have. Other workers report those of their tasks themselves, and
@@ -420,7 +424,7 @@ async fn exchange(
     caller: Caller,
     time: &ResponseTime,
     idle_max: Duration,
-    client: Stream,
+    client: &mut Stream,
     server: Stream,
     call: &Measured,
 ) -> io::Result<()> {

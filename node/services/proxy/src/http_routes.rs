@@ -446,14 +446,20 @@ impl Client {
                 }
                 Some(Err(mut error)) => {
                     unsent = error.take_message();
+                    let error = error.into_error();
                     // A client that breaks off its body must not open the breaker of a task.
                     if unsent.is_some() {
                         place.record_loss(call.caller);
-                    } else if !error.into_error().is_user() {
+                    } else if !error.is_user() {
                         place.record(call.caller, Sample::NoResponse);
                     }
                     let failure = unsent.as_ref().map(|_| Failure::Unsent);
-                    (Err(FAILED), failure.or(Some(Failure::Connection)))
+                    // Behind a cut link, the task may still carry the request out.
+                    let may_repeat = is_safe || !crate::links::is_lost(&error);
+                    (
+                        Err(FAILED),
+                        failure.or(may_repeat.then_some(Failure::Connection)),
+                    )
                 }
                 None => {
                     place.record_timeout(call.caller);

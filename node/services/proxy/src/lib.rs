@@ -13,6 +13,8 @@
 //! - If a task cannot be reached, the connection tries the next one. Nothing was sent yet, so the
 //!   client does not notice. If no task can be reached, the connection waits for one.
 //! - A task whose machine does not answer is left within a second (`probe`), and then tried last.
+//! - Connections with a machine that stays silent are reset ([`links`]). If only the link to it is
+//!   cut, new ones go through a third worker ([`relay`]).
 //! - When one side stops sending, the other side learns that, and can still send.
 //!
 //! - The limits of a service ([`service::traffic`]) hold for the connections of this proxy.
@@ -34,7 +36,7 @@
 //! `bridge`). It uses only the runtime interface ([`rt`]).
 //!
 //! Caveats: only TCP. Tasks see the address of the proxy. If a task resets its connection, the
-//! client sees an ordinary end, because the runtime interface cannot reset.
+//! client sees an ordinary end.
 
 mod acme;
 mod addresses;
@@ -48,6 +50,7 @@ pub mod gate;
 mod http2_routes;
 mod http_headers;
 mod http_routes;
+pub mod links;
 mod listener;
 mod measured;
 mod metered;
@@ -57,6 +60,7 @@ pub mod pool;
 mod probe;
 pub mod proxy_protocol;
 pub mod rate;
+pub mod relay;
 mod response_time;
 pub mod retry;
 mod routing;

@@ -3,19 +3,21 @@
 use crate::addresses::{Addresses, client_of};
 use crate::admission::Admission;
 use crate::callers::{Caller, Callers};
+use crate::links::Links;
 use crate::measured::Measured;
 use crate::outcomes::Outcomes;
 use crate::pool::{Pool, Target};
 use crate::probe::Verdict;
+use crate::relay::{Relays, Remote};
 use crate::routing::{self, Passing};
 use crate::table::{Frontend, Named, Service, Stage, Table};
-use crate::tunnel::Tunnels;
+use crate::tunnel::{Request, Tunnels};
 use crate::{balancer, connection, http_routes, proxy_protocol};
 use api_types::traffic::ServiceTraffic;
 use base::sync::lock;
-use base::types::{ServiceId, TaskId};
+use base::types::{ServiceId, TaskId, WorkerId};
 use rand_chacha::ChaCha8Rng;
-use rt::net::{Accepted, LimitedListener, Listener};
+use rt::net::{Accepted, BoxFuture, LimitedListener, Listener};
 use rt::{Clock, Env, Instant, Net, Stream, TaskGroup};
 use service::names::RoutingCheck;
 use service::spec::Timeouts;
@@ -58,8 +60,8 @@ pub struct Limits {
     pub quiet_max: Duration,
     /// An HTTP/1 request fails if no response begins for this long after its end.
     pub response_max: Duration,
-    /// An idle connection to a task that was taken out is closed after this time: its machine may
-    /// be lost, and then nothing else ends the connection.
+    /// An idle connection to a task that was taken out is closed after this time: it may be
+    /// frozen, and then nothing else ends the connection.
     pub lost_max: Duration,
     /// Whether tasks of other workers may have loopback addresses: all are on this machine.
     pub allows_loopback: bool,
@@ -178,6 +180,8 @@ pub struct Proxy {
     /// The network on which it listens.
     listeners: Net,
     tunnels: Tunnels,
+    pub links: Links,
+    pub(crate) relays: Relays,
     pub(crate) manager_probes: crate::builtin::Probes,
     pub(crate) tasks: TaskGroup,
     /// The table that is in effect.
@@ -208,14 +212,17 @@ pub struct Proxy {
 impl Proxy {
     /// A proxy that listens on `host` (a name, an IP address, or an IPv6 address in brackets).
     pub fn new(env: &Env, tasks: &TaskGroup, host: String, limits: Limits) -> Self {
+        let table = watch::Sender::default();
         Proxy {
+            links: Links::new(env, tasks, table.subscribe()),
+            relays: Arc::default(),
             clock: env.clock.clone(),
             manager_probes: Arc::default(),
             net: env.net.clone(),
             listeners: env.net.clone(),
             tunnels: Tunnels::new(env.clock.clone()),
             tasks: tasks.clone(),
-            table: watch::Sender::default(),
+            table,
             host,
             places: Arc::new(Semaphore::new(limits.connections_max)),
             task_places: Arc::new(Semaphore::new(limits.connections_max / 2)),
@@ -303,6 +310,17 @@ impl Proxy {
     pub(crate) async fn closing(&self) {
         let mut is_closing = self.is_closing.subscribe();
         is_closing.wait_for(|is_closing| *is_closing).await.ok();
+    }
+
+    /// Opens a tunnel to a port of `worker`, directly or through a relay. This may take any time.
+    pub fn open_tunnel(
+        &self,
+        worker: WorkerId,
+        address: String,
+        request: Request,
+    ) -> BoxFuture<'static, std::io::Result<Stream>> {
+        let (tunnels, remote) = (self.tunnels.clone(), Remote::new(self, worker, address));
+        Box::pin(async move { tunnels.open(remote, request).await })
     }
 
     /// Each table that takes effect.

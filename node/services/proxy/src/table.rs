@@ -41,6 +41,12 @@ pub struct Table {
     pub problems: BTreeSet<String>,
     /// The workers that may open tunnels to containers, with their hosts.
     pub peers: BTreeMap<WorkerId, String>,
+    /// Where the other workers listen, as `host:port`, for probes and relays.
+    #[serde(default)]
+    pub worker_addresses: BTreeMap<WorkerId, String>,
+    /// The workers that managers have marked unreachable or down.
+    #[serde(default)]
+    pub unreachable: BTreeSet<WorkerId>,
 }
 
 /// The state of the worker that made a table. It matters to a proxy that outlives its worker.

@@ -6,6 +6,7 @@
 //!
 //! Certificates may be out of date: only managers renew them, and calls must go on without those.
 
+use crate::relay::Remote;
 use ::tls::{AcceptPolicy, Callers, Expected, Tls};
 use base::sync::lock;
 use base::types::{ClusterId, TaskId, WorkerId};
@@ -16,7 +17,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional_with_sizes};
 use zeroize::Zeroize;
 
 /// The first byte of a request: the number of the protocol in IP.
@@ -25,6 +26,8 @@ const UDP: u8 = 17;
 /// The responses.
 const OPEN: u8 = 0;
 const REFUSED: u8 = 1;
+/// Bytes that are read at once in each direction: one record of TLS.
+const BUFFER_BYTES: usize = 16 << 10;
 /// An address counts as unreached from this time after the first attempt that has not succeeded...
 const UNREACHED_AFTER: Duration = Duration::from_secs(2);
 /// ...until this time after the last one.
@@ -128,6 +131,12 @@ impl Tunnels {
         Ok(stream)
     }
 
+    /// The time since the first attempt after the last connection to `address`.
+    pub(crate) fn unreached_for(&self, address: &str) -> Duration {
+        let attempts = lock(&self.state).attempts.get(address).copied();
+        attempts.map_or(Duration::ZERO, |(first, _)| self.clock.now().since(first))
+    }
+
     /// The addresses of other workers that take no connection, often because of a firewall.
     pub fn unreached(&self) -> Vec<String> {
         let (state, now) = (lock(&self.state), self.clock.now());
@@ -137,31 +146,34 @@ impl Tunnels {
         failed.map(|(address, _)| address.clone()).collect()
     }
 
-    /// Opens a tunnel on a connection to `worker` that `dial` makes. This may take any time.
-    pub async fn open<F: Future<Output = io::Result<Stream>>>(
-        &self,
-        dial: impl Fn() -> F,
-        worker: WorkerId,
-        request: Request,
-    ) -> io::Result<Stream> {
-        let mut stream = dial().await?;
+    /// This may take any time.
+    pub(crate) async fn open(&self, remote: Remote, request: Request) -> io::Result<Stream> {
+        let mut stream = remote.clone().dial().await?;
         if self.tls.has_certificate() || !self.allows_plaintext() {
-            stream = match self.tls.connect(stream, Expected::Worker(worker)).await {
-                Ok((stream, _)) => stream,
+            stream = match self.secure_to_worker(stream, remote.worker).await {
+                Ok(stream) => stream,
                 // While a cluster moves to TLS, the other worker may get its certificate later.
-                Err(_) if self.allows_plaintext() => dial().await?,
-                Err(error) => return Err(io::Error::other(error)),
+                Err(_) if self.allows_plaintext() => remote.dial().await?,
+                Err(error) => return Err(error),
             };
         }
         let mut bytes = vec![if request.is_udp { UDP } else { TCP }];
         bytes.extend(request.task.0.to_be_bytes());
         bytes.extend(request.port.to_be_bytes());
-        stream.write_all(&bytes).await?;
-        stream.flush().await?;
-        match stream.read_u8().await? {
-            OPEN => Ok(stream),
-            _ => Err(io::ErrorKind::ConnectionRefused.into()),
-        }
+        send_request(stream, &bytes).await
+    }
+
+    pub(crate) fn has_certificate(&self) -> bool {
+        self.tls.has_certificate()
+    }
+
+    pub(crate) async fn secure_to_worker(
+        &self,
+        stream: Stream,
+        worker: WorkerId,
+    ) -> io::Result<Stream> {
+        let connected = self.tls.connect(stream, Expected::Worker(worker)).await;
+        Ok(connected.map_err(io::Error::other)?.0)
     }
 
     /// Opens TLS to a manager, unless this worker neither has nor needs a certificate.
@@ -208,6 +220,31 @@ impl Tunnels {
     fn allows_plaintext(&self) -> bool {
         lock(&self.state).auth.allows_plaintext
     }
+}
+
+/// Sends a request, and waits for the other side to [`respond`].
+pub(crate) async fn send_request(mut stream: Stream, request: &[u8]) -> io::Result<Stream> {
+    stream.write_all(request).await?;
+    stream.flush().await?;
+    match stream.read_u8().await? {
+        OPEN => Ok(stream),
+        _ => Err(io::ErrorKind::ConnectionRefused.into()),
+    }
+}
+
+/// Forwards between a tunnel and its container. If the caller's machine is lost, the container gets
+/// a reset, so that a database releases that caller's locks.
+pub async fn forward(mut tunnel: Stream, mut container: Stream) -> io::Result<()> {
+    let copying =
+        copy_bidirectional_with_sizes(&mut tunnel, &mut container, BUFFER_BYTES, BUFFER_BYTES);
+    let copied = copying.await;
+    if copied
+        .as_ref()
+        .is_err_and(|error| crate::links::is_lost(error))
+    {
+        rt::net::reset(container);
+    }
+    copied.map(drop)
 }
 
 /// Tells the caller whether the container was reached.

@@ -254,6 +254,9 @@ pub struct EndpointsAnswer {
     /// The hosts of all workers, which may connect to containers. None: unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workers: Option<BTreeMap<WorkerId, String>>,
+    /// The ports on which `workers` listen, for probes and relays. Valid only with `workers`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub worker_ports: BTreeMap<WorkerId, u16>,
     /// The workers that are unreachable or down. None: unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unreachable: Option<BTreeSet<WorkerId>>,

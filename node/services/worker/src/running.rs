@@ -36,6 +36,7 @@ use base::config::is_loopback_address;
 use base::feature_level::Release;
 use base::knobs::Knobs;
 use base::types::Incarnation;
+use proxy::relay::RelayServer;
 use proxy::{Limits, Proxy, allowed_ips};
 use rand_core::RngCore;
 use rt::net::Listener;
@@ -256,6 +257,7 @@ fn begin(
         sources: Arc::default(),
     };
     executor.use_image_peers(image_peers.clone());
+    let relay = RelayServer::new(env, &tasks, followed.clone(), asker.is_allowed);
     tasks.spawn(asker.run());
     let peers = Responder {
         catalog: known.clone(),
@@ -404,6 +406,7 @@ fn begin(
         pulled,
         security: opening.security,
         peers,
+        relay,
         budgets: Arc::clone(&budgets),
         started_at: env.clock.now(),
         crashes_ms: env.process.crashes_ms.clone(),

@@ -39,7 +39,8 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use identity::Peer;
+use identity::{Peer, Subject};
+use proxy::relay::{self, RelayServer};
 use rt::budget::Budget;
 use rt::http::Timer;
 use rt::net::Listener;
@@ -49,6 +50,7 @@ use serde_json::json;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tls::first_bytes::FirstBytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Maximum concurrent requests; more wait.
@@ -80,6 +82,7 @@ pub(crate) struct Server {
     pub(crate) pulled: tokio::sync::watch::Receiver<worker_protocol::assignment::PullResults>,
     pub(crate) security: Security,
     pub(crate) peers: Responder,
+    pub(crate) relay: RelayServer,
     pub(crate) snapshots: Arc<crate::snapshot::Snapshots>,
     pub(crate) gate: crate::snapshot::gate::Gate,
     pub(crate) transfers: crate::transfer::Transfers,
@@ -132,10 +135,26 @@ impl Turn {
 
 async fn connection(server: Arc<Server>, stream: Stream, turn: Arc<Turn>) {
     let clock = server.clock.clone();
+    server.relay.links.accepted(turn.counted.address());
+    rt::net::keep_alive(&stream, proxy::links::KEEPALIVE);
     let accepting = server.security.accept_client(stream);
-    let Ok(Some((stream, peer))) = clock.timeout(REQUEST_MAX, accepting).await else {
+    let Ok(Some((mut stream, peer))) = clock.timeout(REQUEST_MAX, accepting).await else {
         return;
     };
+    let (cluster, _) = server.peers.catalog.borrow().identity();
+    if let Some(peer) = &peer
+        && let Subject::Worker(caller) = peer.identity.subject
+        && peer.identity.cluster == cluster
+    {
+        let Ok(Ok(first)) = clock.timeout(REQUEST_MAX, FirstBytes::read(stream)).await else {
+            return;
+        };
+        let is_relayed = first.bytes() == relay::PREFACE;
+        stream = Box::new(first);
+        if is_relayed {
+            return server.relay.adopt(stream, turn.counted.address(), caller);
+        }
+    }
     let peer = peer.map(Arc::new);
     let service = service_fn(move |request: Request<Incoming>| {
         let (server, peer, turn) = (Arc::clone(&server), peer.clone(), Arc::clone(&turn));

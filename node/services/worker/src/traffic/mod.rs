@@ -136,6 +136,11 @@ pub(crate) struct Catalog {
     pub(crate) floating_ips: Vec<FloatingIp>,
     /// See [`Table::peers`].
     workers: BTreeMap<WorkerId, String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    worker_ports: BTreeMap<WorkerId, u16>,
+    /// See [`Table::unreachable`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    unreachable: BTreeSet<WorkerId>,
     /// Whether certificates must be fetched again, with an answer that has everything.
     #[serde(skip)]
     pub(crate) needs_certificates: bool,
@@ -186,6 +191,8 @@ impl Catalog {
             .services
             .values()
             .any(|service| !service.certificates.is_empty());
+        // Version 0.1 has not kept the ports, and only an answer with everything repeats them.
+        self.needs_certificates |= self.worker_ports.len() < self.workers.len();
     }
 
     /// Applies the answer to a request for changes `after` an index. Returns false if it has no
@@ -212,9 +219,27 @@ impl Catalog {
             self.services.insert(service.service, service);
         }
         if let Some(workers) = answer.workers {
-            self.workers = workers;
+            (self.workers, self.worker_ports) = (workers, answer.worker_ports);
+        }
+        if let Some(unreachable) = answer.unreachable {
+            self.unreachable = unreachable;
         }
         true
+    }
+
+    /// Managers list all workers only if there are containers. Tasks always name their own.
+    fn worker_addresses(&self) -> BTreeMap<WorkerId, String> {
+        let mut all = BTreeMap::new();
+        for (id, host) in self.workers.iter().filter(|(id, _)| **id != self.worker) {
+            if let Some(port) = self.worker_ports.get(id) {
+                all.insert(*id, format!("{host}:{port}"));
+            }
+        }
+        for task in self.remote_tasks() {
+            all.entry(task.worker)
+                .or_insert_with(|| task.worker_address.clone());
+        }
+        all
     }
 
     /// The table for the proxy. The worker knows its own tasks better than managers do.
@@ -260,6 +285,8 @@ impl Catalog {
             containers: local.containers.clone(),
             classes: local.classes.clone(),
             peers: self.workers.clone(),
+            worker_addresses: self.worker_addresses(),
+            unreachable: self.unreachable.clone(),
             ..Table::default()
         };
         table.remove_ports(&local.task_ports, "used by a task of this worker");

@@ -1,0 +1,317 @@
+//! Tunnels through a third worker, while two machines cannot reach each other.
+//!
+//! The caller opens TLS to the port of that worker, and sends [`PREFACE`], the id of the other
+//! worker, and one of its tunnel ports. The relay connects, responds as a tunnel does, and copies
+//! bytes. The tunnel's own TLS runs inside, so the relay can neither read it nor pose as an end.
+//! It runs in the worker, because a machine without containers may have no proxy.
+//!
+//! Every connection tries the direct path too, and prefers it. So nothing has to switch back.
+
+use crate::connection::allowed_ips;
+use crate::links::{Links, Role, is_silence, split};
+use crate::listener::Proxy;
+use crate::table::Table;
+use crate::tunnel::{self, Access, respond};
+use base::sync::lock;
+use base::types::WorkerId;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use rand_chacha::rand_core::RngCore;
+use rt::net::{BoxFuture, IpFilter};
+use rt::{Clock, Env, Net, Stream, TaskGroup};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, copy_bidirectional};
+use tokio::sync::{Semaphore, watch};
+
+/// No HTTP request begins with this, so a worker of version 0.1 refuses it at once.
+pub const PREFACE: [u8; 3] = *b"\0RL";
+/// Time without an answer after which the next path is tried, too.
+const NEXT_PATH_DELAY: Duration = Duration::from_millis(250);
+/// Relays that one connection tries.
+const RELAYS_MAX: usize = 3;
+/// Connections that one worker relays. Each needs two file descriptors.
+const RELAYED_MAX: usize = 2_048;
+/// Time for a relay to read a request and to connect. One SYN may be lost.
+const OPEN_MAX: Duration = Duration::from_secs(2);
+/// Pause between two checks whether a cut link works again, and their timeout.
+const REPAIR_CHECK: Duration = Duration::from_secs(1);
+
+/// For each worker behind a cut link, the relay that reached it last.
+pub(crate) type Relays = Arc<Mutex<BTreeMap<WorkerId, WorkerId>>>;
+
+/// A tunnel port of another worker.
+#[derive(Clone)]
+pub(crate) struct Remote {
+    proxy: Arc<Proxy>,
+    pub(crate) worker: WorkerId,
+    address: String,
+    port: u16,
+}
+
+impl Remote {
+    pub(crate) fn new(proxy: &Proxy, worker: WorkerId, address: String) -> Self {
+        Remote {
+            proxy: Arc::new(proxy.clone()),
+            worker,
+            port: split(&address).map_or(0, |(_, port)| port),
+            address,
+        }
+    }
+
+    /// Connects on any path. This may take any time.
+    pub(crate) fn dial(self) -> BoxFuture<'static, io::Result<Stream>> {
+        Box::pin(async move {
+            let direct = tokio::select! {
+                biased; // The direct path first.
+                direct = self.direct() => direct,
+                Some(stream) = self.relayed() => return Ok(stream),
+            };
+            match direct {
+                Err(error) if is_silence(&error) => Box::pin(self.any_relay()).await.ok_or(error),
+                answered => answered,
+            }
+        })
+    }
+
+    async fn direct(&self) -> io::Result<Stream> {
+        let dialing = connect(&self.proxy, &self.address, Role::Tunnel, self.worker);
+        self.proxy.tunnels().observe(&self.address, dialing).await
+    }
+
+    async fn relayed(&self) -> Option<Stream> {
+        let proxy = &self.proxy;
+        let is_cut = lock(&proxy.relays).contains_key(&self.worker);
+        // The second case is for services whose connect timeout is shorter than the delay.
+        if !is_cut && proxy.tunnels().unreached_for(&self.address) < NEXT_PATH_DELAY {
+            proxy.clock.sleep(NEXT_PATH_DELAY).await;
+        }
+        let relayed = Box::pin(self.any_relay()).await?;
+        // One lost SYN must not make a connection depend on a third machine for all its life.
+        if !is_cut && let Ok(Ok(direct)) = proxy.clock.timeout(NEXT_PATH_DELAY, self.direct()).await
+        {
+            return Some(direct);
+        }
+        Some(relayed)
+    }
+
+    async fn any_relay(&self) -> Option<Stream> {
+        let proxy = &self.proxy;
+        if !proxy.tunnels().has_certificate() {
+            return None;
+        }
+        let last = lock(&proxy.relays).get(&self.worker).copied();
+        let random = lock(&proxy.rng).next_u32() as usize;
+        let mut relays = candidates(&proxy.table(), self.worker, last, random).into_iter();
+        let mut attempts = FuturesUnordered::new();
+        loop {
+            if let Some((relay, address)) = relays.next() {
+                attempts.push(self.clone().through(relay, address));
+            }
+            match proxy.clock.timeout(NEXT_PATH_DELAY, attempts.next()).await {
+                Ok(Some(Ok(stream))) => return Some(stream),
+                Ok(Some(Err(error))) => tracing::debug!(%error, "trying the next relay"),
+                Ok(None) => return None,
+                Err(_) => {}
+            }
+        }
+    }
+
+    async fn through(self, relay: WorkerId, address: String) -> io::Result<Stream> {
+        let (proxy, worker) = (&self.proxy, self.worker);
+        let stream = connect(proxy, &address, Role::Relay, relay).await?;
+        let stream = proxy.tunnels().secure_to_worker(stream, relay).await?;
+        let mut request = PREFACE.to_vec();
+        request.extend(worker.0.to_be_bytes());
+        request.extend(self.port.to_be_bytes());
+        let stream = tunnel::send_request(stream, &request).await?;
+        if lock(&proxy.relays).insert(worker, relay).is_none() {
+            tracing::warn!(%worker, %relay, "a worker responds only through a relay");
+            proxy.tasks.spawn(self.clone().await_repair());
+        }
+        Ok(stream)
+    }
+
+    /// Keeps the address among the unreached ones, although a pool may open no further connection.
+    async fn await_repair(self) {
+        let (proxy, worker) = (&self.proxy, self.worker);
+        while tunnel_address(&proxy.table(), worker, self.port).is_some() {
+            match proxy.clock.timeout(REPAIR_CHECK, self.direct()).await {
+                Ok(Ok(_)) => break,
+                _ => proxy.clock.sleep(REPAIR_CHECK).await,
+            }
+        }
+        tracing::info!(%worker, "new connections to a worker take the direct path again");
+        lock(&proxy.relays).remove(&worker);
+    }
+}
+
+async fn connect(proxy: &Proxy, address: &str, role: Role, worker: WorkerId) -> io::Result<Stream> {
+    let is_allowed = allowed_ips(false, proxy.limits.allows_loopback);
+    let stream = proxy.net.connect_if(address, is_allowed).await?;
+    Ok(proxy.links.watch(stream, address, role, worker))
+}
+
+/// The relays to try for the worker `to`, with their addresses, in order.
+fn candidates(
+    table: &Table,
+    to: WorkerId,
+    last: Option<WorkerId>,
+    random: usize,
+) -> Vec<(WorkerId, String)> {
+    let mut all = Vec::from_iter(table.worker_addresses.iter().filter(|(id, _)| **id != to));
+    let first = random % all.len().max(1);
+    all.rotate_left(first);
+    all.sort_by_key(|(id, _)| (Some(**id) != last, table.unreachable.contains(*id)));
+    let best = all.into_iter().take(RELAYS_MAX);
+    best.map(|(id, address)| (*id, address.clone())).collect()
+}
+
+/// None unless a container of another worker has this tunnel port.
+fn tunnel_address(table: &Table, worker: WorkerId, port: u16) -> Option<String> {
+    let services = table.services.values();
+    let mut tasks =
+        services.flat_map(|service| service.tasks.values().chain(service.starting.values()));
+    let task = tasks.find(|task| task.access == Access::Tunnel { worker, port })?;
+    Some(format!("{}:{port}", task.host))
+}
+
+/// Relays the tunnels of other workers. Clones share the limit.
+#[derive(Clone)]
+pub struct RelayServer {
+    pub links: Links,
+    clock: Clock,
+    net: Net,
+    tasks: TaskGroup,
+    tables: watch::Receiver<Arc<Table>>,
+    is_allowed: IpFilter,
+    places: Arc<Semaphore>,
+}
+
+impl RelayServer {
+    pub fn new(
+        env: &Env,
+        tasks: &TaskGroup,
+        tables: watch::Receiver<Arc<Table>>,
+        is_allowed: IpFilter,
+    ) -> Self {
+        RelayServer {
+            links: Links::new(env, tasks, tables.clone()),
+            clock: env.clock.clone(),
+            net: env.net.clone(),
+            tasks: tasks.clone(),
+            tables,
+            is_allowed,
+            places: Arc::new(Semaphore::new(RELAYED_MAX)),
+        }
+    }
+
+    /// Takes over a connection from `host:port` that begins with [`PREFACE`]. It must have shown
+    /// the certificate of `caller`, from this cluster.
+    pub fn adopt(&self, stream: Stream, from: &str, caller: WorkerId) {
+        if !self.tables.borrow().peers.contains_key(&caller) {
+            return tracing::debug!(%caller, "an unknown worker has asked for a relay");
+        }
+        let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
+            return tracing::debug!(%caller, "too many connections are relayed");
+        };
+        let stream = self.links.watch_caller(stream, from, Some(caller));
+        let this = self.clone();
+        self.tasks.spawn(async move {
+            if let Err(error) = this.forward(stream).await {
+                tracing::debug!(%caller, %error, "a relayed connection has failed");
+            }
+            drop(place);
+        });
+    }
+
+    async fn forward(&self, mut near: Stream) -> io::Result<()> {
+        let opened = self.clock.timeout(OPEN_MAX, self.open(&mut near)).await;
+        let far = opened.unwrap_or_else(|late| Err(io::Error::other(late)));
+        respond(&mut near, far.is_ok()).await?;
+        copy_bidirectional(&mut near, &mut far?).await.map(drop)
+    }
+
+    /// Connects only directly, and tunnel ports do not relay: so there is one hop, and no loop.
+    async fn open(&self, near: &mut Stream) -> io::Result<Stream> {
+        near.read_exact(&mut [0; PREFACE.len()]).await?;
+        let worker = WorkerId(near.read_u64().await?);
+        let port = near.read_u16().await?;
+        let address = tunnel_address(&self.tables.borrow(), worker, port);
+        let address = address.ok_or(io::ErrorKind::PermissionDenied)?;
+        let far = self.net.connect_if(&address, self.is_allowed).await?;
+        Ok(self.links.watch(far, &address, Role::Tunnel, worker))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table::{Backend, Service};
+    use base::types::{ServiceId, TaskId};
+    use tokio::io::AsyncWriteExt;
+
+    #[test]
+    fn the_last_relay_comes_first_and_unreachable_ones_last() {
+        let table = Table {
+            worker_addresses: [1, 2, 3, 4, 5]
+                .map(|id| (WorkerId(id), String::new()))
+                .into(),
+            unreachable: [WorkerId(2)].into(),
+            ..Table::default()
+        };
+        let ids = |last, random| {
+            let relays = candidates(&table, WorkerId(1), last, random);
+            Vec::from_iter(relays.into_iter().map(|(id, _)| id.0))
+        };
+        assert_eq!(ids(None, 2), [4, 5, 3]);
+        assert_eq!(ids(Some(WorkerId(5)), 0), [5, 3, 4]);
+    }
+
+    #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "the test uses real sockets")]
+    async fn only_known_workers_are_relayed_and_only_to_tunnel_ports() {
+        let env = rt::real::env("test").unwrap();
+        let tunnel = env.net.listen("127.0.0.1:0").await.unwrap();
+        let other = env.net.listen("127.0.0.1:0").await.unwrap();
+        let (port, other_port) = (crate::tests::port(&*tunnel), crate::tests::port(&*other));
+        let task = Backend {
+            host: "127.0.0.1".to_owned(),
+            access: Access::Tunnel {
+                worker: WorkerId(2),
+                port,
+            },
+            ..Backend::default()
+        };
+        let service = Service {
+            tasks: [(TaskId(1), task)].into(),
+            ..Service::default()
+        };
+        let table = Table {
+            services: [(ServiceId(1), service)].into(),
+            peers: [(WorkerId(1), String::new())].into(),
+            ..Table::default()
+        };
+        let server = RelayServer::new(
+            &env,
+            &env.tasks(),
+            watch::channel(Arc::new(table)).1,
+            |_| true,
+        );
+        for (caller, worker, port, is_open) in [
+            (1, 2, port, true),
+            (9, 2, port, false),
+            (1, 3, port, false),
+            (1, 2, other_port, false),
+        ] {
+            let (mut near, far) = tokio::io::duplex(64);
+            near.write_all(&PREFACE).await.unwrap();
+            near.write_u64(worker).await.unwrap();
+            server.adopt(Box::new(far), "caller:1", WorkerId(caller));
+            let opened = tunnel::send_request(Box::new(near), &port.to_be_bytes()).await;
+            assert_eq!(opened.is_ok(), is_open, "{caller} to {worker}:{port}");
+        }
+    }
+}
