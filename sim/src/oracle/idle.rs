@@ -61,6 +61,7 @@ pub(crate) async fn check(cluster: &Cluster) -> Result<(), Failure> {
                 .for_each(|machine| network.drop_calls(&client, machine));
         }
     }
+    network.expire_relayed();
     // Nodes call each other all the time, so each is idle at another moment.
     let processes = Vec::from_iter(locked(&cluster.resources.0).keys().cloned());
     for process in processes

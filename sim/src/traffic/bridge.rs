@@ -9,6 +9,7 @@ use super::proxy_process::ProxyProcess;
 use crate::env::net::{Network, Owner};
 use crate::trace::Recorder;
 use base::types::TaskId;
+use madsim::time::timeout;
 use proxy::table::DOMAIN;
 use proxy::{Named, Proxy, tunnel};
 use rt::net::{BoxFuture, Listener, NetDriver};
@@ -17,11 +18,14 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio::sync::mpsc;
 use worker_protocol::assignment::Assignment;
 
 /// Less than the proxy reads at once, so that its writes are partial.
 const SOCKET_BYTES: usize = 12 << 10;
+/// Timeout of the handshake of a tunnel.
+const OPEN_MAX: Duration = Duration::from_secs(5);
 const BACKLOG: usize = 1_024;
 
 /// A container's task, and its queue of new connections with their ports.
@@ -30,8 +34,8 @@ type Container = (TaskId, mpsc::Sender<(u16, Stream)>);
 /// A clone is the same bridge. As a driver, it is the network of the proxy.
 #[derive(Clone)]
 pub(super) struct Bridge {
-    host: String,
     pub(super) network: Network,
+    pub(super) host: String,
     recorder: Recorder,
     pub(super) proxy: Arc<Mutex<Option<ProxyProcess>>>,
     containers: Arc<Mutex<BTreeMap<Ipv4Addr, Container>>>,
@@ -94,22 +98,24 @@ impl Bridge {
         Ok(Box::new(near))
     }
 
-    pub(super) async fn serve_tunnel(&self, stream: Stream) -> io::Result<()> {
+    pub(super) async fn serve_tunnel(&self, stream: Stream, from: &str) -> io::Result<()> {
         let proxy = self.running_proxy()?;
+        proxy.links.accepted(from);
         let tunnel::Incoming {
             mut stream,
             request,
             worker,
-        } = Box::pin(proxy.tunnels().accept(stream)).await?;
+        } = timeout(OPEN_MAX, Box::pin(proxy.tunnels().accept(stream)))
+            .await
+            .map_err(io::Error::other)??;
         if worker.is_some_and(|worker| !proxy.table().peers.contains_key(&worker)) {
             return Err(ErrorKind::PermissionDenied.into());
         }
         let container = self.dial(request.port, |_, task| task == request.task);
         tunnel::respond(&mut stream, container.is_ok()).await?;
         self.recorder.sometimes("a tunnel reached a container");
-        tokio::io::copy_bidirectional(&mut stream, &mut container?)
-            .await
-            .map(drop)
+        let stream = proxy.links.watch_caller(stream, from, worker);
+        tunnel::forward(stream, container?).await
     }
 
     pub(super) fn running_proxy(&self) -> io::Result<Proxy> {

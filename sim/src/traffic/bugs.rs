@@ -29,6 +29,8 @@ pub enum TrafficBug {
     WrongTime,
     /// A service has only one of its networks.
     OneNetwork,
+    /// The proxy knows no worker's port, so it can neither probe a caller nor find a relay.
+    NoWorkerAddresses,
     /// Idle connections are closed at once.
     ShortIdle,
     /// Published ports lead to the target of the route.
@@ -54,6 +56,9 @@ impl TrafficBug {
     pub(super) fn falsify(self, table: &mut Table, before: &Table) {
         if self == TrafficBug::KeptCertificate {
             table.certificates.extend(before.certificates.clone());
+        }
+        if self == TrafficBug::NoWorkerAddresses {
+            table.worker_addresses.clear();
         }
         if self == TrafficBug::SharedBuiltins {
             share_builtins(table);

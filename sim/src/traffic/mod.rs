@@ -19,6 +19,7 @@ pub(crate) mod caller;
 mod exchange;
 mod http;
 mod http2;
+pub(crate) mod links;
 pub mod networks;
 mod pool;
 mod programs;

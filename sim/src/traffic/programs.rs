@@ -22,7 +22,7 @@ pub struct Programs {
     /// The madsim node on which they run.
     node: Arc<NodeHandle>,
     bug: Option<TrafficBug>,
-    bridge: Bridge,
+    pub(super) bridge: Bridge,
 }
 
 impl Programs {

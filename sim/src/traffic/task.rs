@@ -153,7 +153,7 @@ impl Server {
     async fn serve(&self, target: Option<u16>, stream: Stream, peer: String) {
         let serving = async {
             match target {
-                None => self.bridge.serve_tunnel(stream).await,
+                None => self.bridge.serve_tunnel(stream, &peer).await,
                 // The processes of a rehearsal may have any port.
                 Some(HTTP2_TARGET) if self.program.assignment.container.is_some() => {
                     self.serve_http2(stream).await

@@ -156,7 +156,14 @@ pub(crate) fn config_of(
 pub(crate) fn with_hardware(cluster: &Cluster, configured: MachineInfo) -> MachineInfo {
     MachineInfo {
         platform: "linux/amd64".to_owned(),
-        containers: cluster.plan.generated.services.is_some() || cluster.plan.generated.builtin,
+        containers: cluster.plan.generated.services.is_some()
+            || cluster.plan.generated.builtin
+            || cluster
+                .plan
+                .scenario
+                .service
+                .iter()
+                .any(|it| it.contains_key("image")),
         capacity: CAPACITY,
         ..configured
     }

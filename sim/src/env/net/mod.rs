@@ -25,6 +25,7 @@ mod core;
 mod dial;
 mod faults;
 mod link;
+mod paths;
 mod pipe;
 mod shutdown;
 mod stream;
@@ -34,6 +35,7 @@ mod window;
 pub use capture::{Capture, Flow};
 pub use config::{NetConfig, Span};
 pub use conn::Owner;
+pub use paths::{PathState, ServiceSocket};
 pub use stream::{HostNet, SimListener, SimStream};
 pub use trace::{Counters, HostName, NetTrace, Note, Pair};
 
