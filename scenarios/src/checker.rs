@@ -106,6 +106,10 @@ pub enum Checker {
     DownInTime,
     /// A running worker is not marked down.
     FalseDown,
+    /// The tasks of a lost machine are replaced within seconds.
+    FailoverInTime,
+    /// No task is replaced early unless its machine was unreachable and its service allows it.
+    FalseFailover,
     /// Tasks stop in time.
     StopInTime,
     Drain,
@@ -276,6 +280,8 @@ impl Checker {
             Checker::Serving => "enough tasks serve",
             Checker::DownInTime => "marked down in time",
             Checker::FalseDown => "no false mark-down",
+            Checker::FailoverInTime => "failover in time",
+            Checker::FalseFailover => "no needless failover",
             Checker::StopInTime => "stopped in time",
             Checker::Predictions => "true predictions",
             Checker::Drain => "drains complete",

@@ -100,6 +100,7 @@ mod tests {
             version: 1,
             volumes: Vec::new(),
             needs_lease: false,
+            short_lease: None,
             ports: vec![80],
             reserved: Amounts {
                 cpu_milli: 600,

@@ -38,6 +38,8 @@ pub struct TaskProcess {
     pub volumes: Vec<String>,
     /// Whether its service asks for a lease.
     pub needs_lease: bool,
+    /// The length of that lease, if the service shortens it.
+    pub short_lease: Option<Duration>,
     /// Reserved ports of the machine.
     pub ports: Vec<u16>,
     /// Reserved capacity.

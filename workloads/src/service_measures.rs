@@ -121,7 +121,10 @@ impl Evidence {
                 // Include processes that were started because a node came back at the end of the
                 // span.
                 let end = span.map_or(end, |(_, end)| end + EFFECT_TIME);
-                let begun = |run: &&TaskProcess| run.started >= begin && run.started < end;
+                let begun = |run: &&TaskProcess| {
+                    (begin..end).contains(&run.started)
+                        && service.is_none_or(|name| run.service == name)
+                };
                 Some(self.runs.iter().filter(begun).count() as f64)
             }
             "task_failures" => {
@@ -500,6 +503,12 @@ pub fn not_converged(
         if worker.status != Status::Ready && !is_off(&worker.name) {
             let (name, status) = (&worker.name, worker.status);
             wrong.push(format!("worker {name} runs but its status is {status:?}"));
+        }
+        if worker.unreachable_ms.is_some() && !is_off(&worker.name) {
+            wrong.push(format!(
+                "worker {} runs but is marked unreachable",
+                worker.name
+            ));
         }
     }
     wrong

@@ -11,6 +11,7 @@
 pub mod checks;
 pub mod durability;
 pub mod durable_logs;
+pub(crate) mod failover;
 pub mod fleet;
 pub mod frames;
 pub mod health;

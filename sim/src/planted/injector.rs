@@ -6,6 +6,7 @@ use super::data_dir::{self, NodeDataDir};
 use super::executor::{FaultyExecutor, SharedExecutor};
 use super::kafka_proxy::BrokerProxy;
 use super::peer_proxy::{PeerProxy, PeerProxyState};
+use super::probes::FaultyProbes;
 use super::{Injection, PlantedBug, partition_files};
 use crate::env::clock::Clocks;
 use crate::trace::{Level, Recorder};
@@ -81,6 +82,7 @@ impl BugInjector {
             Injection::PeerProtocol(bug) => forged(bug),
             Injection::ClientApi(edit) => edited(edit),
             Injection::Broker(bug) => Net::new(BrokerProxy::new(env.net.clone(), bug)),
+            Injection::Probes(bug) => Net::new(FaultyProbes(env.net.clone(), bug)),
             _ => return env,
         };
         spot.leads.store(false, Ordering::Relaxed);

@@ -1,5 +1,6 @@
 //! Planted bugs of whole machines, their images, scheduled backups and webhooks.
 
+use super::probes::ProbeBug;
 use super::{Bug, Injection};
 use crate::run::plan::Plan;
 use scenarios::Checker;
@@ -9,6 +10,7 @@ use scenarios::Checker;
 pub(crate) enum MachineBug {
     RemovedKeepsRunning,
     JoinedWithoutAgent,
+    FullLease,
     ScheduleNotResumed,
     StatusIgnored,
     SentTwice,
@@ -49,6 +51,33 @@ pub(super) static MACHINE_BUGS: &[Bug] = &[
         injection: Injection::Machine(MachineBug::JoinedWithoutAgent),
         scenarios: &["machine-operations"],
         checkers: &[Checker::Machines],
+        crash_mode: None,
+    },
+    Bug {
+        name: "refused-means-dead",
+        description: "a machine counts as lost when its worker has exited",
+        injected_how: "network: refused connections to workers are reported as timed out",
+        injection: Injection::Probes(ProbeBug::RefusalIsSilence),
+        scenarios: &["short-workers"],
+        checkers: &[Checker::FalseFailover],
+        crash_mode: None,
+    },
+    Bug {
+        name: "timeout-means-alive",
+        description: "any failed connection counts as a response of the machine",
+        injected_how: "network: connections to silent workers are reported as refused",
+        injection: Injection::Probes(ProbeBug::SilenceIsRefusal),
+        scenarios: &["short-failover", "machine-lost"],
+        checkers: &[Checker::FailoverInTime],
+        crash_mode: None,
+    },
+    Bug {
+        name: "watchdog-keeps-full-lease",
+        description: "a watchdog ignores that its service has shortened the lease",
+        injected_how: "executor: all watchdogs wait for the lease of the worker",
+        injection: Injection::Machine(MachineBug::FullLease),
+        scenarios: &["worker-lease"],
+        checkers: &[Checker::VolumeLease],
         crash_mode: None,
     },
     Bug {

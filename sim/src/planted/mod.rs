@@ -27,6 +27,7 @@ mod machine_bugs;
 mod partition_bugs;
 mod partition_files;
 mod peer_proxy;
+mod probes;
 mod procedure_bugs;
 mod site_bugs;
 mod traffic_bugs;
@@ -65,6 +66,8 @@ enum Injection {
     },
     /// Frames on peer connections are changed or added.
     PeerProtocol(PeerProtocolBug),
+    /// Connection attempts to workers get other results.
+    Probes(probes::ProbeBug),
     /// Requests or responses on client connections are changed.
     ClientApi(ClientApiBug),
     /// Requests or answers on connections of Kafka clients are changed.

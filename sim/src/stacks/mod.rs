@@ -142,7 +142,7 @@ fn follow_states(cluster: &Cluster, observed: Arc<Mutex<Observed>>) {
         for worker in view
             .workers
             .values()
-            .filter(|worker| worker.shutdown_ms.is_some())
+            .filter(|worker| worker.shutdown_ms.is_some() || worker.unreachable_ms.is_some())
         {
             let tasks = view.tasks.of_worker(worker.id);
             let movable = tasks.filter(|task| task.volumes.is_empty());

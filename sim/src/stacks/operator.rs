@@ -242,6 +242,7 @@ impl Operator {
                 self.model().disturbed.insert(name.clone());
                 self.update(name, |spec| {
                     spec.lease ^= true;
+                    spec.failover.lease_ms = (spec.lease && rng.random_bool(0.5)).then_some(10_000);
                     spec.update.ramp = None;
                 })
                 .await?;

@@ -26,8 +26,9 @@ pub struct ProcessLog {
     launches: Arc<Mutex<Vec<Launch>>>,
     /// When each worker's host last received a lease.
     grants: Arc<Mutex<BTreeMap<String, Duration>>>,
-    /// Length of a lease by the slowest clock.
+    /// Length of a worker's lease.
     lease: Duration,
+    bug: Option<MachineBug>,
     /// Capacity of each machine.
     capacities: Arc<Mutex<BTreeMap<String, Amounts>>>,
     /// What is known about secrets.
@@ -39,12 +40,12 @@ pub struct ProcessLog {
 
 impl ProcessLog {
     pub fn new(recorder: Recorder, plan: &Plan) -> Self {
-        let lease = plan.knobs.worker_lease;
         ProcessLog {
             processes: Arc::default(),
             launches: Arc::default(),
             grants: Arc::default(),
-            lease: lease + lease / DRIFT,
+            lease: plan.knobs.worker_lease,
+            bug: MachineBug::of(plan),
             capacities: Arc::default(),
             secrets: SecretChecker::new(recorder.clone()),
             images: Images::new(recorder.clone(), MachineBug::of(plan)),
@@ -69,36 +70,49 @@ impl ProcessLog {
         grants.insert(host.to_owned(), now);
     }
 
-    /// When the last lease of the worker of `host` has certainly ended.
-    fn lease_end(&self, host: &str) -> Duration {
+    /// How long before the end of its worker's lease the watchdog of a task acts.
+    pub(super) fn watchdog_lead(&self, spec: &service::Spec) -> Duration {
+        let short = spec
+            .failover
+            .lease_ms
+            .filter(|_| self.bug != Some(MachineBug::FullLease));
+        short.map_or(Duration::ZERO, |ms| {
+            self.lease.saturating_sub(Duration::from_millis(ms))
+        })
+    }
+
+    /// When the last lease of `run` has ended, even by the slowest clock.
+    fn lease_end(&self, run: &TaskProcess) -> Duration {
+        let lease = run.short_lease.unwrap_or(self.lease).min(self.lease);
         let grants = self
             .grants
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
         grants
-            .get(host)
-            .map_or(Duration::ZERO, |granted| *granted + self.lease)
+            .get(&run.host)
+            .map_or(Duration::ZERO, |granted| *granted + lease + lease / DRIFT)
     }
 
     /// Checks that no task that needs a lease runs at `now`, on `host` or anywhere, after the lease
     /// of its worker has ended.
     pub fn check_leases(&self, host: Option<&str>, now: Duration) {
-        let there: Vec<(String, String)> = {
+        let there: Vec<TaskProcess> = {
             let runs = self.lock();
             let alone = runs.iter().filter(|run| {
                 run.ended.is_none() && run.needs_lease && host.is_none_or(|host| run.host == host)
             });
-            alone.map(|run| (run.host.clone(), describe(run))).collect()
+            alone.cloned().collect()
         };
-        for (host, task) in there {
-            self.check_lease(&host, &task, now);
+        for run in there {
+            self.check_lease(&run, now);
         }
     }
 
     /// Checks one task with a lease that runs at `now`.
-    fn check_lease(&self, host: &str, task: &str, now: Duration) {
-        let end = self.lease_end(host);
+    fn check_lease(&self, run: &TaskProcess, now: Duration) {
+        let end = self.lease_end(run);
         if now > end {
+            let (host, task) = (&run.host, describe(run));
             self.recorder.fail(failure!(VolumeLease, "lease_outlived: {task} still runs on {host} at {now:.3?}, but the lease ended at {end:.3?}"
             ));
         }
@@ -180,14 +194,12 @@ impl ProcessLog {
             }
         }
         violations.extend(self.overcommitted(&runs, &run));
-        let (host, task, needs_lease) = (run.host.clone(), describe(&run), run.needs_lease);
-        let begins = run.started;
+        if run.needs_lease {
+            self.check_lease(&run, run.started);
+        }
         runs.push(run);
         let place = runs.len() - 1;
         drop(runs);
-        if needs_lease {
-            self.check_lease(&host, &task, begins);
-        }
         violations
             .into_iter()
             .for_each(|wrong| self.recorder.fail(wrong));
@@ -287,7 +299,7 @@ impl ProcessLog {
             return;
         }
         if run.needs_lease {
-            self.check_lease(&run.host, &describe(run), now);
+            self.check_lease(run, now);
         }
         run.ended = Some(now);
         why.clone_into(&mut run.reason);

@@ -3,7 +3,7 @@
 
 use super::secrets;
 use crate::cluster::Cluster;
-use crate::oracle::checks;
+use crate::oracle::{checks, failover};
 use crate::run::ending::{Attempt, Ending, Workload};
 use crate::run::report::Report;
 use crate::traffic;
@@ -38,6 +38,7 @@ impl Services {
             workload.node_churn,
             Arc::clone(done),
         );
+        drop(spawn(failover::watch(cluster.clone(), Arc::clone(done))));
         Services {
             cluster: cluster.clone(),
             clients: traffic::start_callers(cluster, done),

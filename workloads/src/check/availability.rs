@@ -99,7 +99,9 @@ impl Step<'_> {
         }
         let is_ready = |task: &Task| {
             let worker = task.worker.and_then(|worker| view.workers.get(&worker));
-            worker.is_some_and(|worker| worker.status == Status::Ready)
+            worker.is_some_and(|worker| {
+                worker.status == Status::Ready && worker.unreachable_ms.is_none()
+            })
         };
         // The plan may also have found a lost task again.
         let serving = tasks().filter(|task| {

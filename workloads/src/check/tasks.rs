@@ -194,6 +194,7 @@ mod tests {
             version: 1,
             volumes: vec!["data".to_owned()],
             needs_lease: false,
+            short_lease: None,
             ports: Vec::new(),
             reserved: Amounts::default(),
             started: Duration::from_secs(from),

@@ -18,7 +18,7 @@ pub struct Observed {
     /// Tasks that the managers have recorded as complete.
     pub completed: BTreeSet<TaskId>,
     pub has_lost_workers: bool,
-    /// Services that had a movable task on a machine that shut down.
+    /// Services that had a movable task on a machine that shut down or was unreachable.
     pub handed_over: BTreeSet<String>,
     /// Timers run on while a worker is suspended, so its signals may come late and all at once.
     pub has_pauses: bool,

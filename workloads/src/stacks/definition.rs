@@ -285,6 +285,9 @@ impl Definition {
                 "start_period": "1s",
             });
         }
+        if !self.role.is_job() && rng.random_bool(0.25) {
+            self.options["x-failover"] = json!({ "delay": time(300..=2_000, rng) });
+        }
         if self.role == Role::Cron {
             self.options["x-schedule"] = json!("* * * * *");
         }

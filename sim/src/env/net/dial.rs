@@ -6,7 +6,7 @@
 //! the caller's last packet of the handshake has arrived, which travels ahead of the caller's first
 //! data.
 
-use super::conn::{Conn, ConnId, Dial, End, Payload, Pipe, ProcessId, Side};
+use super::conn::{Conn, ConnId, Dial, End, HostId, Payload, Pipe, ProcessId, Side};
 use super::core::{Core, Event, ListeningSocket};
 use super::trace::Note;
 use std::collections::VecDeque;
@@ -138,6 +138,13 @@ impl Core {
         self.conns.get_mut(&id)
     }
 
+    pub(super) fn drops_syn(&self, from: HostId, to: HostId) -> bool {
+        !self.is_up(to)
+            || self.blocked(from, to)
+            || self.full_tables.contains(&to)
+            || self.dropped_calls.contains(&(from, to))
+    }
+
     /// The first packet arrives: the kernel responds, unless packets are dropped or a queue is
     /// full.
     pub(super) fn on_syn(&mut self, id: ConnId) {
@@ -149,12 +156,10 @@ impl Core {
             conn.host(Side::Callee),
             conn.ends[1].port,
         );
-        let full = self.full_tables.contains(&to)
-            || self.listeners.get(&(to, port)).is_some_and(|socket| {
-                socket.ignores_connects || socket.queue.len() >= self.config.backlog_len_max
-            });
-        let is_dropped = full || self.dropped_calls.contains(&(from, to));
-        if is_dropped || !self.is_up(to) || self.blocked(from, to) {
+        let full = self.listeners.get(&(to, port)).is_some_and(|socket| {
+            socket.ignores_connects || socket.queue.len() >= self.config.backlog_len_max
+        });
+        if full || self.drops_syn(from, to) {
             return self.retransmit_syn(id);
         }
         let process = self.listeners.get(&(to, port)).map(|socket| socket.process);

@@ -163,6 +163,15 @@ impl Network {
         self.on_pair(from, to, |core, from, to| core.blocked(from, to))
     }
 
+    /// Whether `from` has power, but its connections to `address` are neither accepted nor refused.
+    pub fn is_silent(&self, from: &str, address: &str) -> bool {
+        self.on_host(from, |core, from| {
+            let to = address.split(':').next().and_then(|name| core.host(name));
+            core.is_up(from)
+                && to.is_none_or(|to| core.drops_syn(from, to) || core.blocked(to, from))
+        })
+    }
+
     /// `host` loses power, without any packet to its peers. Call before the madsim node is killed.
     pub fn host_power_loss(&self, host: &str) {
         self.on_host(host, Core::host_power_loss);

@@ -120,7 +120,8 @@ impl Executor for SimExecutor {
                 return Err(temporary_error("cannot start a process now"));
             }
             let is_tied = assignment.spec.lease;
-            if is_tied && this.machine.table().lease_until <= this.clock.now() {
+            let lead = this.machine.0.process_log.watchdog_lead(&assignment.spec);
+            if is_tied && this.machine.table().lease_until <= this.clock.now().plus(lead) {
                 return Err(temporary_error("the worker's lease has ended"));
             }
             let machine = &this.machine.0;
@@ -142,7 +143,8 @@ impl Executor for SimExecutor {
                 &secrets,
             );
             if let (true, Ok(number)) = (is_tied, handle.0.parse()) {
-                this.machine.start_watchdog(number, this.clock.clone());
+                this.machine
+                    .start_watchdog(number, lead, this.clock.clone());
             }
             // The process runs before the worker knows it: a worker that dies in between leaves it
             // behind.

@@ -153,11 +153,12 @@ impl Machine {
     }
 
     /// Starts a watchdog of the worker's current process for a task's process.
-    fn start_watchdog(&self, number: u64, clock: Clock) {
+    fn start_watchdog(&self, number: u64, lead: Duration, clock: Clock) {
         let machine = self.clone();
         drop(self.0.madsim_node.spawn(async move {
             while let Some(until) = machine
                 .lease_end(number)
+                .map(|until| Instant(until.0.saturating_sub(lead)))
                 .filter(|until| clock.now() < *until)
             {
                 clock.sleep_until(until).await;
@@ -335,6 +336,7 @@ impl Machine {
             version: assignment.version,
             volumes: alone.map(|mount| mount.volume.clone()).collect(),
             needs_lease: spec.lease,
+            short_lease: spec.failover.lease_ms.map(Duration::from_millis),
             ports: spec.host_ports(),
             reserved: spec.resources.reservations,
             started: from,
