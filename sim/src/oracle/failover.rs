@@ -68,7 +68,7 @@ impl Watch {
     fn check(&mut self, state: &ClusterState) -> Result<(), Failure> {
         let silent = self.sample(state);
         if state.index > self.index {
-            self.check_marks(state)?;
+            self.check_events(state)?;
             self.index = state.index;
             let view = &state.fleet.view;
             for task in view.tasks.values().filter(|task| task.is_lost()) {
@@ -93,7 +93,7 @@ impl Watch {
         silent
     }
 
-    fn check_marks(&mut self, state: &ClusterState) -> Result<(), Failure> {
+    fn check_events(&mut self, state: &ClusterState) -> Result<(), Failure> {
         for (_, event) in state.events.range((self.index + 1, 0)..) {
             match (event.kind.as_str(), event.worker) {
                 ("node.down", worker) => self.were_down.extend(worker),
