@@ -58,14 +58,7 @@ impl Programs {
                 spawner: Spawner::default(),
                 ..env.clone()
             };
-            ProxyProcess::start(
-                &env,
-                &self.host,
-                &self.node,
-                self.bug,
-                self.traffic.clone(),
-                self.bridge.network.clone(),
-            )
+            ProxyProcess::start(&env, &self.host, &self.node, self.bug, self.traffic.clone())
         });
         Arc::new(running.clone())
     }

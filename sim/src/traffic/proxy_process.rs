@@ -5,11 +5,10 @@
 
 use super::Traffic;
 use super::bugs::TrafficBug;
-use crate::env::net::Network;
 use api_types::traffic::WorkerTraffic;
 use madsim::runtime::NodeHandle;
 use proxy::tunnel::Auth;
-use proxy::{Limits, Proxy, Stage, Table, WorkerState};
+use proxy::{Limits, Proxy, Table, WorkerState};
 use rt::Env;
 use rt::net::BoxFuture;
 use std::sync::Arc;
@@ -27,7 +26,6 @@ pub(super) struct ProxyProcess {
     has_ended: watch::Sender<bool>,
     bug: Option<TrafficBug>,
     host: String,
-    network: Network,
     traffic: Traffic,
 }
 
@@ -38,7 +36,6 @@ impl ProxyProcess {
         node: &NodeHandle,
         bug: Option<TrafficBug>,
         traffic: Traffic,
-        network: Network,
     ) -> Self {
         let tasks = env.tasks();
         let proxy = Proxy::new(env, &tasks, host.to_owned(), Limits::default());
@@ -57,7 +54,6 @@ impl ProxyProcess {
             has_ended,
             bug,
             host: host.to_owned(),
-            network,
             traffic,
         }
     }
@@ -82,11 +78,6 @@ impl ProxyProcess {
         if let Some(bug) = self.bug {
             bug.falsify(Arc::make_mut(&mut table), &self.proxy.table());
         }
-        let closing = (table.stage == Stage::Closing).then(|| table.public_addresses(""));
-        let ports = closing.iter().flatten();
-        let ports = ports.filter_map(|address| address.rsplit_once(':')?.1.parse::<u16>().ok());
-        self.network
-            .ignore_connects(&self.host, &Vec::from_iter(ports));
         self.traffic.observe(&self.host, &table);
         self.tables.send_replace(table);
     }

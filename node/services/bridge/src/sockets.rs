@@ -6,7 +6,7 @@
 
 use crate::subnet::Subnet;
 use crate::{datagrams, handshake};
-use socket2::{Domain, SockFilter, SockRef, Socket, Type};
+use socket2::{Domain, SockRef, Socket, Type};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
@@ -104,26 +104,6 @@ pub(crate) fn is_ipv6(socket: &OwnedFd) -> bool {
     SockRef::from(socket)
         .local_addr()
         .is_ok_and(|address| address.is_ipv6())
-}
-
-/// Makes a TCP listener drop SYN segments, or ends that. Unlike a refused client, an ignored one
-/// tries again. Handshakes that have begun still complete.
-pub(crate) fn ignore_connects(socket: &OwnedFd, is_ignoring: bool) -> io::Result<()> {
-    // Classic BPF, which sees a segment from its TCP header on.
-    const DROP_SYN: [SockFilter; 4] = [
-        SockFilter::new(0x30, 0, 0, 13),       // Load the flags.
-        SockFilter::new(0x45, 0, 1, 0x02),     // Without SYN, skip one instruction.
-        SockFilter::new(0x06, 0, 0, 0),        // Drop.
-        SockFilter::new(0x06, 0, 0, u32::MAX), // Keep.
-    ];
-    let socket = SockRef::from(socket);
-    if is_ignoring {
-        return socket.attach_filter(&DROP_SYN);
-    }
-    match socket.detach_filter() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
 }
 
 /// Binds `host:port`.

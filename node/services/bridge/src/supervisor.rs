@@ -505,15 +505,6 @@ impl Loop {
         (state.setup.ports, state.setup.udp_ports, state.unbound) = (ports, udp_ports, unbound);
         let (wanted, mut sockets) = (state.setup.sockets(), state.sockets.clone());
         sockets.retain(|name, _| wanted.contains(name));
-        // With every table: an earlier worker may have been killed while it was closing.
-        for address in table.public_addresses(host) {
-            if let Some(socket) = sockets.get(&Role::Port.name(&address))
-                && let Err(error) =
-                    sockets::ignore_connects(socket, table.stage == proxy::Stage::Closing)
-            {
-                tracing::debug!(address, %error, "cannot change the filter of a listener");
-            }
-        }
         (state.setup.clone(), sockets)
     }
 

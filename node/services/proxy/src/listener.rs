@@ -40,8 +40,8 @@ const CONNECTIONS_MAX: usize = 16_384;
 const NAMED_IDLE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// In [`Stage::Closing`], the time after which a connection without a request is closed. Closing
-/// it at once could cross the next request of a busy client.
-pub(crate) const CLOSING_IDLE_MAX: Duration = Duration::from_millis(500);
+/// it at once could cross the next request of a busy client. A floating IP moves soon after.
+pub(crate) const CLOSING_IDLE_MAX: Duration = Duration::from_millis(400);
 
 /// Limits of the proxy.
 #[derive(Clone, Debug)]

@@ -67,8 +67,7 @@ pub enum Stage {
     Serving,
     /// Health checks fail, and each HTTP/1 response closes its connection.
     Leaving,
-    /// Idle connections are closed, too. Whoever owns the listeners ignores new connection
-    /// attempts: clients retransmit them, and so reach the next holder of a floating IP.
+    /// Idle connections to routes are closed, too, and clients of HTTP/2 get `GOAWAY`.
     Closing,
 }
 
@@ -332,15 +331,6 @@ impl Table {
     pub fn addresses(&self, host: &str) -> Vec<String> {
         let all = self.frontends(host).into_keys();
         all.map(|(host, port)| format!("{host}:{port}")).collect()
-    }
-
-    /// Those of [`Table::addresses`] that are published ports or serve routes.
-    pub fn public_addresses(&self, host: &str) -> Vec<String> {
-        let all = self.frontends(host).into_iter();
-        let public = all.filter(|(_, frontend)| frontend.is_public());
-        public
-            .map(|((host, port), _)| format!("{host}:{port}"))
-            .collect()
     }
 
     /// Who connects from this address.

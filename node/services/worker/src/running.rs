@@ -267,9 +267,16 @@ fn begin(
     let proxy = opening
         .proxy
         .unwrap_or_else(|| Arc::new(Proxy::new(env, &tasks, host.clone(), limits)));
+    let departure = Departure {
+        clock: env.clock.clone(),
+        catalog: known.clone(),
+        proxy: Arc::clone(&proxy),
+        reasons: watch::Sender::default(),
+    };
     let floating_ips = proxy.addresses(env).map(|addresses| FloatingIps {
         clock: env.clock.clone(),
         addresses,
+        departure: departure.reasons.clone(),
         outbox: Arc::clone(&outbox),
         catalog: known.clone(),
         local: healthy.clone(),
@@ -290,18 +297,12 @@ fn begin(
         histories: opening.budgets.into(),
     });
     tasks.spawn(Arc::clone(&budgets).save_repeatedly());
-    let departure = Departure {
-        clock: env.clock.clone(),
-        catalog: known.clone(),
-        proxy: Arc::clone(&proxy),
-        stage: watch::Sender::default(),
-    };
     let certificates = Certificates::new(Arc::clone(&opening.pair));
     tasks.spawn(traffic::make_tables(
         known.clone(),
         healthy,
         taken_out,
-        departure.stage.subscribe(),
+        departure.reasons.subscribe(),
         certificates,
         config.reserved_ports.clone(),
         tables,

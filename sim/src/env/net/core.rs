@@ -62,8 +62,6 @@ pub(super) struct Host {
 }
 
 pub(super) struct ListeningSocket {
-    /// Whether a filter drops its SYN segments.
-    pub(super) ignores_connects: bool,
     /// The process that owns it.
     pub(super) process: ProcessId,
     /// Connections that wait to be accepted.

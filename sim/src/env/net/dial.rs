@@ -29,7 +29,6 @@ impl Core {
             return Err(ErrorKind::AddrInUse.into());
         }
         let socket = ListeningSocket {
-            ignores_connects: false,
             process,
             queue: VecDeque::new(),
             waker: None,
@@ -156,9 +155,10 @@ impl Core {
             conn.host(Side::Callee),
             conn.ends[1].port,
         );
-        let full = self.listeners.get(&(to, port)).is_some_and(|socket| {
-            socket.ignores_connects || socket.queue.len() >= self.config.backlog_len_max
-        });
+        let full = self
+            .listeners
+            .get(&(to, port))
+            .is_some_and(|socket| socket.queue.len() >= self.config.backlog_len_max);
         if full || self.drops_syn(from, to) {
             return self.retransmit_syn(id);
         }

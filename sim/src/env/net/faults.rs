@@ -107,15 +107,6 @@ impl Network {
         });
     }
 
-    /// The listeners of `host` on `ports` drop SYN segments from now on, and its others do not.
-    pub fn ignore_connects(&self, host: &str, ports: &[u16]) {
-        self.on_pair(host, host, |core, host, _| {
-            for ((_, port), socket) in core.listeners.range_mut((host, 0)..=(host, u16::MAX)) {
-                socket.ignores_connects = ports.contains(port);
-            }
-        });
-    }
-
     /// Resets both ends of every connection between `a` and `b`; returns the number of connections.
     pub fn reset(&self, a: &str, b: &str) -> usize {
         self.on_pair(a, b, Core::reset_pair)

@@ -57,6 +57,7 @@ pub(crate) struct FloatingIps {
     pub(crate) clock: Clock,
     pub(crate) addresses: Arc<dyn Addresses>,
     pub(crate) outbox: Arc<Outbox>,
+    pub(crate) departure: watch::Sender<crate::traffic::departure::Reasons>,
     pub(crate) catalog: watch::Receiver<Catalog>,
     pub(crate) local: watch::Receiver<Local>,
     pub(crate) last_heartbeat: watch::Receiver<Instant>,
@@ -125,6 +126,7 @@ impl FloatingIps {
             let newest = wanted.borrow_and_update().clone();
             let Some((own, newest)) = newest.filter(|(_, newest)| newest.hook == ip.hook) else {
                 self.addresses.remove(&ip).await.ok(); // Otherwise it expires.
+                self.set_moving(&ip, false);
                 return ip.address;
             };
             ip = newest;
@@ -132,6 +134,7 @@ impl FloatingIps {
             decision.checked(checked, now);
             if let Some(action) = decision.step(&ip, own, heard, now) {
                 let result = self.carry_out(&ip, action).await;
+                self.set_moving(&ip, action == Action::Pause);
                 if let Err(why) = &result {
                     tracing::warn!(address = %ip.address, ?action, %why, "cannot change a floating IP");
                 }
@@ -145,6 +148,11 @@ impl FloatingIps {
                 () = self.clock.sleep_until(decision.next_step(self.clock.now())) => {}
             }
         }
+    }
+
+    fn set_moving(&self, ip: &FloatingIp, is_moving: bool) {
+        self.departure
+            .send_if_modified(|reasons| reasons.set_moving(ip.address, is_moving));
     }
 
     async fn carry_out(&self, ip: &FloatingIp, action: Action) -> Result<AddressStatus, String> {

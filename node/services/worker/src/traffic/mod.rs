@@ -17,7 +17,7 @@ use crate::task::Task;
 use crate::traffic::certificates::Certificates;
 use base::types::{ClusterId, ServiceId, TaskId, WorkerId};
 use proxy::tunnel::Access;
-use proxy::{Backend, Named, Service, Stage, Table, WorkerState};
+use proxy::{Backend, Named, Service, Table, WorkerState};
 use rt::Clock;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -328,7 +328,7 @@ pub(crate) async fn make_tables(
     mut catalog: watch::Receiver<Catalog>,
     mut local: watch::Receiver<Local>,
     mut down: watch::Receiver<BTreeSet<TaskId>>,
-    mut stage: watch::Receiver<Stage>,
+    mut reasons: watch::Receiver<departure::Reasons>,
     mut certificates: Certificates,
     reserved_ports: Vec<u16>,
     tables: watch::Sender<Arc<Table>>,
@@ -337,10 +337,7 @@ pub(crate) async fn make_tables(
         let table = {
             let catalog = catalog.borrow_and_update();
             let mut table = catalog.table(&local.borrow_and_update());
-            table.stage = match *stage.borrow_and_update() {
-                Stage::Serving if catalog.is_drained => Stage::Leaving,
-                stage => stage,
-            };
+            table.stage = reasons.borrow_and_update().stage(catalog.is_drained);
             peer_health::take_out(&mut table, &down.borrow_and_update());
             certificates.fill(&mut table, catalog.worker, catalog.services.values());
             table.remove_ports(&reserved_ports, "reserved here");
@@ -359,7 +356,7 @@ pub(crate) async fn make_tables(
             changed = catalog.changed() => changed,
             changed = down.changed() => changed,
             // The handle of a running worker may be dropped.
-            Ok(()) = stage.changed() => Ok(()),
+            Ok(()) = reasons.changed() => Ok(()),
         };
         if changed.is_err() {
             return;
