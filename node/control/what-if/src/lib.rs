@@ -6,12 +6,13 @@
 //! Reading order: [`Input`], here; `machines`, which nodes fail together; [`forecast`], the
 //! scheduler with ideal workers; [`predict()`], the answer to one question, with `majorities` and
 //! `callers`; [`risks()`], the list, with `service_risks` and `majority_risks`, which verify the
-//! remedies of the crate `advice`.
+//! remedies of the crate `advice`; `floating_ips`, for both.
 //!
-//! Not here: how long anything takes. The simulator measures that. `docs/operate/what-if.md` has
+//! Not here: how long a task needs. The simulator measures that. `docs/operate/what-if.md` has
 //! the assumptions, and the scenario `short-what-if` compares predictions with what follows.
 
 mod callers;
+mod floating_ips;
 pub mod forecast;
 mod machines;
 mod majorities;

@@ -3,7 +3,7 @@
 use crate::callers::{Callers, is_split};
 use crate::forecast::{Forecast, HORIZON_MS, Work, is_job, is_out, pending, running};
 use crate::machines::{Machines, Selection};
-use crate::{Input, majorities, words};
+use crate::{Input, floating_ips, majorities, words};
 use api_types::what_if::{
     ServiceEffect, ServiceOutage, TaskEffect, VolumeEffect, WhatIfAnswer, WhatIfRequest,
 };
@@ -32,6 +32,7 @@ pub fn predict(input: &Input, request: &WhatIfRequest) -> Result<WhatIfAnswer, E
     let mut answer = WhatIfAnswer {
         faults: faults.describe(),
         topics: majorities::topics(input, &faults, managers.has_majority),
+        floating_ips: floating_ips::effects(input, &faults, managers.has_majority),
         volumes: volumes(before, &faults),
         notes: machines.notes(input),
         managers,
@@ -352,6 +353,8 @@ fn outages(answer: &WhatIfAnswer) -> Vec<String> {
     let volumes = answer.volumes.iter().filter(|volume| volume.is_lost);
     let mut names = Vec::from_iter((!answer.managers.has_majority).then(|| "managers".to_owned()));
     names.extend(services.map(|service| format!("service/{}", service.name)));
+    let lost = answer.floating_ips.iter().filter(|ip| ip.is_lost);
+    names.extend(lost.map(|ip| format!("floating-ip/{}", ip.address)));
     names.extend(topics.map(|topic| format!("topic/{}", topic.name)));
     names.extend(volumes.map(|volume| format!("volume/{}", volume.name)));
     names

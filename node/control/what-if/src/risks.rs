@@ -6,7 +6,7 @@
 use crate::machines::{Domain, Machines};
 use crate::majority_risks::Groups;
 use crate::predict::backed_up;
-use crate::{Input, service_risks, words};
+use crate::{Input, floating_ips, service_risks, words};
 use api_types::what_if::{Risk, RisksAnswer};
 use std::collections::BTreeSet;
 
@@ -33,6 +33,9 @@ pub fn risks(input: &Input) -> RisksAnswer {
     answer.risks.extend(groups.managers());
     let of_managers = groups.causes(&input.voters()).unwrap_or_default();
     service_risks::add(&mut answer, input, &machines, &of_managers);
+    answer
+        .risks
+        .extend(floating_ips::risks(input, &machines, &of_managers));
     answer.risks.extend(groups.topics());
     let backed_up = backed_up(view);
     let unsaved = view

@@ -11,6 +11,7 @@ use scheduler::model::{Service, Status, Worker};
 use service::spec::{Mode, Mount, RestartCondition};
 use service::{Spec, State};
 use topics::Command;
+use worker_protocol::floating_ip::{AddressStatus, FloatingIp};
 
 /// A machine with one CPU for each letter, which is its zone. The first ones are also managers.
 fn cluster(zones: &str, managers: u64) -> Input {
@@ -314,6 +315,25 @@ fn failover_is_early_unless_many_machines_fail() {
         assert!(input.ask(down, "", "").services[0].summary.contains(wait));
     }
     assert!(!input.risk("service/web").effect.contains("repaired"));
+}
+
+#[test]
+fn a_floating_ip_needs_a_quorum_and_another_candidate() {
+    for (managers, candidates, is_lost) in [(3, 2, false), (3, 1, true), (1, 2, true)] {
+        let mut input = cluster("aaa", managers);
+        let mut ip = FloatingIp::new([10_u8, 0, 0, 9].into(), None);
+        ip.holder = Some(WorkerId(1));
+        ip.workers
+            .extend((1..=candidates).map(|id| (WorkerId(id), AddressStatus::Ready)));
+        input.state.fleet.floating_ips.insert(ip.address, ip);
+        assert_eq!(input.ask("m1", "", "").floating_ips[0].is_lost, is_lost);
+        assert!(input.ask("m2 m3", "", "").floating_ips.is_empty());
+        let mut risks = risks(&input).risks.into_iter();
+        assert_eq!(
+            risks.any(|risk| risk.name == "floating-ip/10.0.0.9"),
+            is_lost
+        );
+    }
 }
 
 #[test]

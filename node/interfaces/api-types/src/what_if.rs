@@ -33,13 +33,16 @@ impl WhatIfRequest {
 pub struct WhatIfAnswer {
     /// The faults with their machines, such as `m1 and m2 are down`.
     pub faults: String,
-    /// What stops or is lost: `managers`, `service/NAME`, `topic/NAME` and `volume/NAME`.
+    /// What stops or is lost: `managers`, `service/NAME`, `floating-ip/ADDRESS`, `topic/NAME` and
+    /// `volume/NAME`.
     pub outages: Vec<String>,
     pub managers: ManagersEffect,
     /// The longest outages first.
     pub services: Vec<ServiceEffect>,
     /// The first 1,000 tasks of the selected machines.
     pub tasks: Vec<TaskEffect>,
+    #[serde(default)]
+    pub floating_ips: Vec<FloatingIpEffect>,
     pub topics: Vec<TopicEffect>,
     pub volumes: Vec<VolumeEffect>,
     /// Assumptions and further findings, for people.
@@ -126,6 +129,14 @@ pub struct VolumeEffect {
     pub summary: String,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FloatingIpEffect {
+    pub address: String,
+    /// Otherwise it moves to another machine.
+    pub is_lost: bool,
+    pub summary: String,
+}
+
 /// The single points of failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RisksAnswer {
@@ -153,7 +164,7 @@ pub struct StackRisk {
 /// Something that the loss of one machine or zone stops.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Risk {
-    /// `managers`, `service/NAME` or `topic/NAME`.
+    /// `managers`, `service/NAME`, `floating-ip/ADDRESS` or `topic/NAME`.
     pub name: String,
     /// The loss of any one of these machines and zones is enough. Empty if it has stopped already.
     pub causes: Vec<String>,

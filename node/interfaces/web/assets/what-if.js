@@ -72,6 +72,7 @@ function effects(answer) {
   return html`
     <ul class="effects">
       ${line("managers", answer.managers)}
+      ${answer.floating_ips?.map((ip) => line(`floating-ip/${ip.address}`, ip, true))}
       ${answer.services.map((service) => line(`service/${service.name}`, service, service.after < service.before, moves(service)))}
       ${answer.topics.map((topic) => line(`topic/${topic.name}`, topic, !answer.managers.has_majority))}
       ${answer.volumes.map((volume) => line(`volume/${volume.name}`, volume, true))}

@@ -7,8 +7,8 @@ use api_types::Call;
 use api_types::brokers::BrokerInfo;
 use api_types::nodes::NodeInfo;
 use api_types::operations::{
-    ListBrokers, ListNodes, ListServices, ListTasks, ListTopics, ListVolumes, ShowStats, ShowTopic,
-    ShowTraffic,
+    ListBrokers, ListFloatingIps, ListNodes, ListServices, ListTasks, ListTopics, ListVolumes,
+    ShowStats, ShowTopic, ShowTraffic,
 };
 use api_types::params::TOPIC;
 use api_types::services::{ServiceInfo, TaskInfo};
@@ -44,6 +44,15 @@ pub(crate) async fn run(remote: &Remote, context: &Context) -> Result<CommandOut
     if !brokers.is_empty() {
         add_topics(&mut blueprint, &names, remote).await?;
     }
+    let addresses = match remote.call(Call::<ListFloatingIps>::new()).await {
+        Err(error) if Exit::of(&error) == Exit::NotFound => Vec::new(), // Version 0.1.
+        answer => answer?.0.floating_ips,
+    };
+    // One that cannot move is no better than the address of its machine.
+    let movable = addresses.into_iter().filter(|ip| ip.candidates.len() > 1);
+    blueprint.settings.floating_ip = movable
+        .filter_map(|ip| ip.holder)
+        .find(|name| has_worker(&blueprint, name));
     for volume in remote.list(Call::<ListVolumes>::new()).await?.0.volumes {
         let machine = volume.node.filter(|name| has_worker(&blueprint, name));
         blueprint

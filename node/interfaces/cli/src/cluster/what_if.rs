@@ -116,6 +116,9 @@ fn of_risks(answer: &RisksAnswer, accept: &[String]) -> Verdict {
 
 fn of_faults(answer: &WhatIfAnswer, accept: &[String]) -> Verdict {
     let mut rows = vec![("managers".to_owned(), &answer.managers.summary)];
+    for ip in &answer.floating_ips {
+        rows.push((format!("floating-ip/{}", ip.address), &ip.summary));
+    }
     rows.extend(
         answer
             .services
