@@ -218,3 +218,95 @@ impl Fleet {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use base::records::JsonCommand;
+    use scheduler::model::{Status, Worker};
+
+    const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 100));
+    const ADD: Command = Command::FloatingIpAdd {
+        address: ADDRESS,
+        hook: None,
+    };
+
+    /// Three workers, the first of which was chosen.
+    fn fleet() -> Fleet {
+        let mut fleet = Fleet::default();
+        fleet
+            .add_floating_ip(ADDRESS, None, EntryContext::default())
+            .unwrap();
+        for number in 1..=3 {
+            let (id, status) = (WorkerId(number), Status::Ready);
+            fleet.view.workers.insert(
+                id,
+                Worker {
+                    id,
+                    status,
+                    ..Worker::default()
+                },
+            );
+            report(&mut fleet, number, AddressStatus::Ready);
+        }
+        fleet
+    }
+
+    fn report(fleet: &mut Fleet, worker: u64, status: AddressStatus) -> (Option<u64>, Phase) {
+        let report = AddressReport {
+            address: ADDRESS,
+            generation: 0,
+            status,
+        };
+        fleet.apply_address_report(WorkerId(worker), &report, EntryContext::default());
+        change(fleet, worker, |_| ())
+    }
+
+    /// Returns the holder and the phase afterwards.
+    fn change(fleet: &mut Fleet, worker: u64, edit: fn(&mut Worker)) -> (Option<u64>, Phase) {
+        edit(fleet.view.workers.get_mut(&WorkerId(worker)).unwrap());
+        fleet.choose_holders(&ADD, EntryContext::default());
+        let ip = &fleet.floating_ips[&ADDRESS];
+        (ip.holder.map(|id| id.0), ip.phase)
+    }
+
+    #[test]
+    fn an_address_moves_only_to_a_fitter_worker() {
+        let fleet = &mut fleet();
+        report(fleet, 1, AddressStatus::Holding);
+        let drained = change(fleet, 1, |worker| worker.availability = Availability::Drain);
+        assert_eq!(drained, (Some(2), Phase::Handover));
+        assert!(fleet.is_handing_over_address(WorkerId(1)));
+        let lost = change(fleet, 2, |worker| worker.unreachable_ms = Some(1));
+        assert_eq!(lost, (Some(3), Phase::Failover));
+        assert_eq!(
+            change(fleet, 2, |worker| worker.unreachable_ms = None),
+            lost
+        );
+        let unable = AddressStatus::Unable("no proxy".to_owned());
+        assert_eq!(report(fleet, 3, unable.clone()).0, Some(2));
+        assert_eq!(report(fleet, 2, unable).0, Some(1), "the last resort");
+    }
+
+    #[test]
+    fn workers_learn_of_no_address_that_belongs_to_others() {
+        let [mut used, mut restored, mut standby] = [fleet(), fleet(), fleet()];
+        report(&mut used, 1, AddressStatus::InUse);
+        restored.disable_floating_ips();
+        standby.view.is_suspended = true;
+        for mut fleet in [used, restored, standby] {
+            report(&mut fleet, 1, AddressStatus::Holding);
+            assert_eq!(fleet.enabled_floating_ips().count(), 0);
+        }
+    }
+
+    #[test]
+    fn the_commands_need_the_second_feature_level() {
+        for command in [ADD, Command::FloatingIpRemove { address: ADDRESS }] {
+            assert_eq!(
+                Command::feature_level(&command.to_json()),
+                base::feature_level::V0_2
+            );
+        }
+    }
+}
