@@ -239,6 +239,8 @@ pub enum Checker {
     ScheduledBackups,
     /// Webhooks learn once of each long outage, and of its end.
     Webhooks,
+    /// Exactly one machine ends up with the floating IP, which moves only for a reason.
+    FloatingIp,
     /// A rollout stops no task before the image of its replacement is pulled.
     Prepared,
     /// Enough workers have the current and the rollback image.
@@ -347,6 +349,7 @@ impl Checker {
             Checker::Machines => "roles of machines",
             Checker::ScheduledBackups => "scheduled backups",
             Checker::Webhooks => "webhook notifications",
+            Checker::FloatingIp => "one holder of the floating IP",
             Checker::Prepared => "prepared before the stop",
             Checker::ImageCopies => "copies of images",
             Checker::StackIsolation => "isolation of stacks",

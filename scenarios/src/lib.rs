@@ -329,6 +329,8 @@ pub struct Generated {
     pub standby: f64,
     /// A flaky webhook receiver, which must learn of all long outages.
     pub webhooks: f64,
+    /// The users of generated services enter through a floating IP.
+    pub floating_ip: f64,
     /// Two stacks whose containers use the built-in Kafka and etcd. Only on whole machines.
     pub builtin: f64,
     /// Whether some seeds have more than a few clients and objects.
@@ -499,6 +501,7 @@ impl Scenario {
             ("generated.backups", generated.backups),
             ("generated.standby", generated.standby),
             ("generated.webhooks", generated.webhooks),
+            ("generated.floating_ip", generated.floating_ip),
             ("generated.builtin", generated.builtin),
         ];
         if let Some((name, share)) = shares

@@ -45,6 +45,7 @@ const FILES: &[(&str, &str)] = files![
     "calls-outliers",
     "calls-task-crash",
     "calls-worker-lost",
+    "floating-ip",
     "calls-pool-reset",
     "calls-link-cut",
     "calls-without-managers",

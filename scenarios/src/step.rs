@@ -451,6 +451,8 @@ pub enum Target {
     PartitionLeader,
     /// The coordinator of the main consumer group, or else any manager: `the coordinator`.
     Coordinator,
+    /// The worker that clients reach at the floating IP: `the floating IP's worker`.
+    FloatingIpHolder,
     /// The worker with this number: `worker w2`.
     Worker(u32),
     AnyWorker,
@@ -478,7 +480,7 @@ pub enum Target {
 }
 
 /// Texts for [`Target`]. Capitals stand for a number or a name.
-const TARGETS: [&str; 21] = [
+const TARGETS: [&str; 22] = [
     "leader",
     "follower",
     "any",
@@ -488,6 +490,7 @@ const TARGETS: [&str; 21] = [
     "newest",
     "the partition leader",
     "the coordinator",
+    "the floating IP's worker",
     "worker wN",
     "any worker",
     "some workers",
@@ -517,6 +520,7 @@ impl TryFrom<String> for Target {
             "newest" => Target::Newest,
             "the partition leader" => Target::PartitionLeader,
             "the coordinator" => Target::Coordinator,
+            "the floating IP's worker" => Target::FloatingIpHolder,
             "any machine" => Target::AnyMachine,
             "that machine" => Target::ThatMachine,
             "any worker" => Target::AnyWorker,
@@ -550,6 +554,7 @@ impl From<Target> for String {
             Target::Newest => "newest".to_owned(),
             Target::PartitionLeader => "the partition leader".to_owned(),
             Target::Coordinator => "the coordinator".to_owned(),
+            Target::FloatingIpHolder => "the floating IP's worker".to_owned(),
             Target::Worker(number) => format!("worker w{number}"),
             Target::AnyMachine => "any machine".to_owned(),
             Target::ThatMachine => "that machine".to_owned(),

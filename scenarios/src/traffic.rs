@@ -14,6 +14,8 @@ pub struct Caller {
     pub through: Entrance,
     /// The workers that it calls in turn. Empty: all.
     pub workers: Vec<String>,
+    /// Whether the cluster gets a floating IP, which it calls instead.
+    pub floating_ip: bool,
     /// Whether it is a load balancer, which calls only the workers that pass its health check.
     pub balancer: bool,
     pub per_second: u32,
@@ -36,6 +38,7 @@ impl Default for Caller {
             service: String::new(),
             through: Entrance::Route,
             workers: Vec::new(),
+            floating_ip: false,
             balancer: false,
             per_second: 5,
             post: false,

@@ -29,6 +29,7 @@ pub struct Nodes {
     pub coordinator: Option<String>,
     /// See [`Target::ThatMachine`].
     pub trigger: Option<String>,
+    pub floating_ip_holder: Option<String>,
     pub workers: Vec<String>,
     /// Service and worker of each running task.
     pub tasks: Vec<(String, String)>,
@@ -85,6 +86,7 @@ impl Nodes {
             }
             Target::AnyMachine => vec![one_of(&self.all(), rng)],
             Target::ThatMachine => vec![self.trigger.clone().unwrap_or_else(|| self.any(rng))],
+            Target::FloatingIpHolder => Vec::from_iter(self.floating_ip_holder.clone()),
             Target::AllWorkers => self.workers.clone(),
             Target::SomeWorkers => {
                 let mut some = shuffled(&self.workers, rng);

@@ -378,7 +378,9 @@ impl Faults {
         let kind = match target {
             Leader | Follower | Any | Minority | Majority | All | Newest | PartitionLeader
             | Coordinator => NodeKind::Manager,
-            Worker(_) | AnyWorker | SomeWorkers | AllWorkers | WorkerOf(_) => NodeKind::Worker,
+            Worker(_) | AnyWorker | SomeWorkers | AllWorkers | WorkerOf(_) | FloatingIpHolder => {
+                NodeKind::Worker
+            }
             LeaderSide | FollowerSide | AllOthers | Rack(_) | ManagersAndRack(_) | AnyMachine
             | ThatMachine => return machines,
         };
@@ -408,6 +410,7 @@ impl Faults {
         let running = runs.filter(|run| run.ended.is_none());
         let leader_of = |topic| self.streams.as_ref()?.leader_of(topic);
         Nodes {
+            floating_ip_holder: self.cluster.world.network.floating_target(),
             trigger: self.trigger.clone(),
             partition_leader: leader_of(Topic::Replicated.name()),
             coordinator: self

@@ -166,6 +166,7 @@ pub fn check_expectations(
                 measure if STREAM_MEASURES.contains(&measure) => None,
                 // Runs with workers have taken them.
                 measure if crate::traffic::MEASURES.contains(&measure) => None,
+                crate::traffic::floating_ip::MOVES => None,
                 // Runs without authentication do not have them.
                 measure if crate::access::MEASURES.contains(&measure) => None,
                 measure => compute(measure, span, history, recorder),
@@ -189,6 +190,7 @@ pub fn all_measures() -> Vec<&'static str> {
         .chain(LEADER_MEASURES)
         .chain(crate::access::MEASURES)
         .chain(crate::traffic::MEASURES)
+        .chain([crate::traffic::floating_ip::MOVES])
         .chain(STREAM_MEASURES)
         .chain(crate::procedure::MEASURES)
         .chain(crate::sites::MEASURES);

@@ -17,6 +17,15 @@ impl PlantedBug {
 
 pub(super) static TRAFFIC_BUGS: &[Bug] = &[
     Bug {
+        name: "floating-ip-stolen",
+        description: "a former holder takes the floating IP back when it boots",
+        injected_how: "kernel: a probe for the address gets no response",
+        injection: Injection::Traffic(TrafficBug::NoAddressProbe),
+        scenarios: &["floating-ip"],
+        checkers: &[Checker::FloatingIp],
+        crash_mode: None,
+    },
+    Bug {
         name: "builtin-shared-by-name",
         description: "built-in services with the same name share their data across stacks",
         injected_how: "proxy: those of the first stack take the place of all others",

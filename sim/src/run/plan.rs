@@ -133,6 +133,7 @@ pub struct Generated {
     pub backups: bool,
     pub standby: bool,
     pub webhooks: bool,
+    pub floating_ip: bool,
     pub builtin: bool,
 }
 
@@ -326,6 +327,7 @@ impl Plan {
         let shares = scenario.workload.generated;
         let mut generated = Generated::draw(shares, workers > 0, rng);
         generated.webhooks = draw_apart("plan.webhooks", shares.webhooks);
+        generated.floating_ip = draw_apart("plan.floating_ip", shares.floating_ip);
         generated.builtin = machines && draw_apart("plan.builtin", shares.builtin);
         if generated.builtin {
             // The other models assume that only their own clients have keys and topics.

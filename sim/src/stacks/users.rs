@@ -2,7 +2,7 @@
 
 use super::operator::Operator;
 use crate::traffic::caller::HOST;
-use crate::traffic::{Order, Pool, Shape};
+use crate::traffic::{Order, Pool, Shape, floating_ip};
 use futures::future::{join, join_all};
 use rand::Rng;
 use rand::seq::{IndexedRandom, IteratorRandom};
@@ -63,7 +63,7 @@ impl Users {
             while !done.load(Ordering::Relaxed) {
                 let rng = &mut self.operator.rng();
                 if let Some(order) = self.draw_visit(rng) {
-                    let workers = self.operator.cluster.worker_names();
+                    let workers = self.hosts();
                     let index = self.workers.pick(rng) % workers.len();
                     self.call(&workers[index], order).await.ok();
                 }
@@ -99,10 +99,7 @@ impl Users {
     pub(super) async fn check_reachable(&self) -> Result<(), Failure> {
         // Every attempt sends the same requests: a later one must not pass by avoiding one.
         let cluster = &self.operator.cluster;
-        let (rng, workers) = (
-            &mut cluster.world.rngs().stream("reachable"),
-            cluster.worker_names(),
-        );
+        let (rng, workers) = (&mut cluster.world.rngs().stream("reachable"), self.hosts());
         crate::traffic::networks::check_current(cluster)?;
         crate::traffic::balancer::check_health(cluster, &self.net).await?;
         let services = Vec::from_iter(self.operator.model().servers().cloned());
@@ -146,6 +143,16 @@ impl Users {
             }
         }
         Ok(())
+    }
+
+    /// Where users enter the cluster.
+    fn hosts(&self) -> Vec<String> {
+        let cluster = &self.operator.cluster;
+        if floating_ip::is_planned(&cluster.plan) {
+            vec![floating_ip::ADDRESS.to_owned()]
+        } else {
+            cluster.worker_names()
+        }
     }
 
     async fn call(&self, worker: &str, order: Order) -> io::Result<()> {

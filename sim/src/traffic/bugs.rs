@@ -37,6 +37,8 @@ pub enum TrafficBug {
     WrongTarget,
     /// All stacks reach the built-in services of the first one.
     SharedBuiltins,
+    /// A probe for the floating IP gets no response.
+    NoAddressProbe,
 }
 
 impl TrafficBug {

@@ -54,6 +54,7 @@ pub fn start_callers(cluster: &Cluster, done: &Arc<AtomicBool>) -> Vec<JoinHandl
 
 /// Whether each caller gets a response through each of its workers.
 pub async fn check_reachable(cluster: &Cluster) -> Result<(), Failure> {
+    super::floating_ip::check_settled(cluster)?;
     for client in clients(cluster) {
         for worker in &client.workers {
             let (result, service) = (client.try_once(worker, None).await, &client.caller.service);
@@ -127,7 +128,9 @@ impl Client {
             caller: caller.clone(),
             net: Net::new(cluster.world.network.driver(HOST)),
             clock: Clock::new(cluster.world.clocks.start(HOST)),
-            workers: if caller.workers.is_empty() {
+            workers: if caller.floating_ip {
+                vec![super::floating_ip::ADDRESS.to_owned()]
+            } else if caller.workers.is_empty() {
                 cluster.worker_names()
             } else {
                 caller.workers.clone()

@@ -17,6 +17,7 @@ mod bridge;
 pub mod bugs;
 pub(crate) mod caller;
 mod exchange;
+pub(crate) mod floating_ip;
 mod http;
 mod http2;
 pub(crate) mod links;
@@ -67,6 +68,8 @@ struct State {
     servers: BTreeMap<usize, Arc<Server>>,
     /// When a machine last went down with its proxy, or had finished closing its connections.
     proxy_ended: Option<Duration>,
+    /// When the floating IP has moved.
+    address_moves: Vec<Duration>,
     /// When a worker last started.
     worker_started: Duration,
     /// From when on the network or a timeout may break any connection.
@@ -228,6 +231,10 @@ pub fn check_requests(cluster: &Cluster, happened: &FaultLog, whole: Period, rep
     let (state, runs) = (cluster.traffic.state(), cluster.process_log.runs());
     if let Some(wrong) = requests::repeated_post(&state.requests) {
         cluster.recorder.fail(wrong);
+    }
+    if floating_ip::is_planned(&cluster.plan) {
+        let moves = state.address_moves.len() as f64;
+        report.measures.insert(floating_ip::MOVES.to_owned(), moves);
     }
     let mut ids = BTreeSet::new();
     if state.requests.iter().any(|request| !ids.insert(request.id)) {

@@ -126,7 +126,8 @@ impl Pooled {
             matches!(
                 order.shape,
                 Shape::Plain | Shape::HalfClose | Shape::Upgrade
-            ) && process().is_some_and(|process| traffic.is_intact(process, opened))
+            ) && !traffic.has_moved(&self.address.0, opened)
+                && process().is_some_and(|process| traffic.is_intact(process, opened))
         };
         let wait_max = async {
             sleep(time_limit(&order)).await;

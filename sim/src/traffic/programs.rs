@@ -58,7 +58,14 @@ impl Programs {
                 spawner: Spawner::default(),
                 ..env.clone()
             };
-            ProxyProcess::start(&env, &self.host, &self.node, self.bug, self.traffic.clone())
+            ProxyProcess::start(
+                &env,
+                &self.host,
+                &self.node,
+                self.bug,
+                self.traffic.clone(),
+                self.world.network.clone(),
+            )
         });
         Arc::new(running.clone())
     }

@@ -5,6 +5,8 @@
 
 use super::Traffic;
 use super::bugs::TrafficBug;
+use super::floating_ip::Kernel;
+use crate::env::net::Network;
 use api_types::traffic::WorkerTraffic;
 use madsim::runtime::NodeHandle;
 use proxy::tunnel::Auth;
@@ -14,6 +16,7 @@ use rt::net::BoxFuture;
 use std::sync::Arc;
 use tokio::sync::watch;
 use worker::ProxyHandle;
+use worker::floating_ip::Addresses;
 
 /// The limit for file descriptors.
 const OPEN_FILES: u64 = 65_536;
@@ -27,6 +30,7 @@ pub(super) struct ProxyProcess {
     bug: Option<TrafficBug>,
     host: String,
     traffic: Traffic,
+    network: Network,
 }
 
 impl ProxyProcess {
@@ -36,6 +40,7 @@ impl ProxyProcess {
         node: &NodeHandle,
         bug: Option<TrafficBug>,
         traffic: Traffic,
+        network: Network,
     ) -> Self {
         let tasks = env.tasks();
         let proxy = Proxy::new(env, &tasks, host.to_owned(), Limits::default());
@@ -55,6 +60,7 @@ impl ProxyProcess {
             bug,
             host: host.to_owned(),
             traffic,
+            network,
         }
     }
 
@@ -105,6 +111,15 @@ impl ProxyHandle for ProxyProcess {
                 installed.expect("the worker has valid credentials");
             }
         }));
+    }
+
+    fn addresses(&self, _: &Env) -> Option<Arc<dyn Addresses>> {
+        Some(Arc::new(Kernel {
+            host: self.host.clone(),
+            network: self.network.clone(),
+            traffic: self.traffic.clone(),
+            bug: self.bug,
+        }))
     }
 
     fn problems(&self) -> Vec<String> {

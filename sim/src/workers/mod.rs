@@ -123,6 +123,9 @@ pub async fn start(cluster: &Cluster, plan: &Plan) {
             Err(error) => recorder.fail(format!("invalid service in the scenario: {error}")),
         }
     }
+    if crate::traffic::floating_ip::is_planned(plan) {
+        crate::traffic::floating_ip::add(cluster).await;
+    }
     wait_converged(cluster, "at the start").await;
     let reached = eventually(async || crate::traffic::check_reachable(cluster).await).await;
     reached.unwrap_or_else(|failure| recorder.fail(failure));

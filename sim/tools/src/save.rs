@@ -199,6 +199,7 @@ pub fn scenario_of(
                 backups: plan.generated.backups.into(),
                 standby: plan.generated.standby.into(),
                 webhooks: plan.generated.webhooks.into(),
+                floating_ip: plan.generated.floating_ip.into(),
                 builtin: plan.generated.builtin.into(),
                 ..plan.scenario.workload.generated
             },

@@ -124,6 +124,7 @@ fn smaller_cluster(plan: &Plan, offer: Offer<'_>) {
         |plan| &mut plan.generated.standby,
         |plan| &mut plan.generated.backups,
         |plan| &mut plan.generated.webhooks,
+        |plan| &mut plan.generated.floating_ip,
         |plan| &mut plan.generated.builtin,
         |plan| &mut plan.machines,
         |plan| &mut plan.auth,

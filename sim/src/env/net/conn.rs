@@ -139,6 +139,8 @@ impl Conn {
 
 #[derive(Default)]
 pub(super) struct Dial {
+    /// It goes to the floating IP.
+    pub(super) is_floating: bool,
     /// When the first packet was sent.
     pub(super) started: Duration,
     /// Packets without a response.

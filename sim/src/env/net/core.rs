@@ -101,6 +101,7 @@ pub(super) struct Core {
     pub(super) conns: Conns,
     /// The hosts that also have an IP address.
     pub(super) addresses: BTreeMap<String, HostId>,
+    pub(super) floating: super::floating::Floating,
     /// Hosts whose connection table is full.
     pub(super) full_tables: BTreeSet<HostId>,
     /// Callers whose new connections to a host are dropped.
@@ -180,6 +181,7 @@ impl Core {
             conns: Conns::default(),
             addresses: BTreeMap::new(),
             full_tables: BTreeSet::new(),
+            floating: Default::default(),
             dropped_calls: BTreeSet::new(),
             listeners: BTreeMap::new(),
             events: BinaryHeap::new(),

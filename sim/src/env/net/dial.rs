@@ -83,7 +83,11 @@ impl Core {
         if !self.is_current(process) {
             return Err(process_ended());
         }
-        let Some(to) = self.host(name) else {
+        let is_floating = name == super::floating::ADDRESS;
+        let Some(to) = self
+            .host(name)
+            .or(self.floating.target.filter(|_| is_floating))
+        else {
             let reason = format!("unknown host {name}");
             return Err(io::Error::new(ErrorKind::HostUnreachable, reason));
         };
@@ -104,6 +108,7 @@ impl Core {
             ends: [caller, callee],
             pipes: [Pipe::default(), Pipe::default()],
             dial: Dial {
+                is_floating,
                 started,
                 ..Dial::default()
             },
@@ -147,9 +152,17 @@ impl Core {
     /// The first packet arrives: the kernel responds, unless packets are dropped or a queue is
     /// full.
     pub(super) fn on_syn(&mut self, id: ConnId) {
+        let acceptor = self.floating_acceptor();
         let Some(conn) = self.waiting_connection(id) else {
             return self.clean_up_attempt(id);
         };
+        if conn.dial.is_floating {
+            let Some(host) = acceptor else {
+                return self.retransmit_syn(id);
+            };
+            let callee = conn.end(Side::Callee);
+            (callee.process.host, callee.is_open) = (host, false);
+        }
         let (from, to, port) = (
             conn.host(Side::Caller),
             conn.host(Side::Callee),

@@ -24,6 +24,7 @@ mod conn;
 mod core;
 mod dial;
 mod faults;
+pub mod floating;
 mod link;
 mod paths;
 mod pipe;

@@ -65,6 +65,7 @@ impl Core {
             self.remove_socket(id, side);
         }
         self.end_process(host, is_there);
+        self.remove_floating(host);
         for incarnation in &mut self.hosts[usize::from(host.0)].incarnations {
             *incarnation += 1;
         }

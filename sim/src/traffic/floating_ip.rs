@@ -1,0 +1,133 @@
+//! The floating IP of a run: a machine's kernel in place of the crate `bridge`, and the checker,
+//! which reads only the simulated network. Hooks are not simulated.
+
+use super::Traffic;
+use super::bugs::TrafficBug;
+use super::caller::HOST;
+use crate::cluster::Cluster;
+use crate::env::net::Network;
+pub(crate) use crate::env::net::floating::ADDRESS;
+use crate::run::ending::within;
+use crate::run::plan::Plan;
+use crate::trace::Level;
+use crate::workers::{newest, send_command};
+use scenarios::{Failure, failure};
+use std::time::Duration;
+use worker::floating_ip::{Addresses, LIFETIME, Outcome, PAUSE_MAX};
+use worker_protocol::floating_ip::{FloatingIp, FloatingIpPhase};
+
+/// The measure for how often clients were sent to another machine.
+pub(crate) const MOVES: &str = "floating_ip_moves";
+const PROBE_WAIT: Duration = Duration::from_millis(450);
+const ADD_MAX: Duration = Duration::from_secs(60);
+
+pub(crate) fn is_planned(plan: &Plan) -> bool {
+    let mut callers = plan.scenario.workload.callers.iter();
+    plan.generated.floating_ip && plan.generated.services.is_some()
+        || callers.any(|caller| caller.floating_ip)
+}
+
+/// Adds the address, and waits until a machine holds it.
+pub(crate) async fn add(cluster: &Cluster) {
+    cluster.world.network.add_host(HOST);
+    let address = ADDRESS.parse().expect("the constant is an address");
+    send_command(
+        cluster,
+        fleet::Command::FloatingIpAdd {
+            address,
+            hook: None,
+        },
+    )
+    .await;
+    let is_up = async || {
+        let phase = newest(cluster)
+            .fleet
+            .floating_ips
+            .get(&address)
+            .map(|ip| ip.phase);
+        match phase {
+            Some(FloatingIpPhase::Active) => Ok(()),
+            _ => Err(failure!(
+                FloatingIp,
+                "floating_ip_not_taken: it is {phase:?}"
+            )),
+        }
+    };
+    if let Err(failure) = within(ADD_MAX, is_up).await {
+        cluster.recorder.fail(failure);
+    }
+}
+
+/// Whether exactly one machine has the address, belongs to the cluster, and gets its packets.
+pub(crate) fn check_settled(cluster: &Cluster) -> Result<(), Failure> {
+    if !is_planned(&cluster.plan) {
+        return Ok(());
+    }
+    let network = &cluster.world.network;
+    let (holders, target) = (network.floating_holders(), network.floating_target());
+    match (&holders[..], &target) {
+        ([holder], Some(target)) if holder == target && cluster.worker_names().contains(holder) => {
+            Ok(())
+        }
+        _ => Err(failure!(
+            FloatingIp,
+            "floating_ip_holders: {holders:?} have it, and clients send to {target:?}"
+        )),
+    }
+}
+
+impl Traffic {
+    /// Whether a move may have reset a connection to `address`.
+    pub(super) fn has_moved(&self, address: &str, opened: Duration) -> bool {
+        address.starts_with(ADDRESS) && self.state().address_moves.last() >= Some(&opened)
+    }
+}
+
+pub(super) struct Kernel {
+    pub(super) host: String,
+    pub(super) network: Network,
+    pub(super) traffic: Traffic,
+    pub(super) bug: Option<TrafficBug>,
+}
+
+impl Addresses for Kernel {
+    fn check<'a>(&'a self, _: &'a FloatingIp) -> Outcome<'a, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn probe<'a>(&'a self, _: &'a FloatingIp) -> Outcome<'a, bool> {
+        Box::pin(async move {
+            madsim::time::sleep(PROBE_WAIT).await;
+            let (network, own) = (&self.network, &self.host);
+            let responds = network.floating_holders().iter().any(|other| {
+                other != own && !network.is_blocked(own, other) && !network.is_blocked(other, own)
+            });
+            Ok(responds && self.bug != Some(TrafficBug::NoAddressProbe))
+        })
+    }
+
+    fn add<'a>(&'a self, _: &'a FloatingIp) -> Outcome<'a, ()> {
+        self.network.add_floating(&self.host, LIFETIME);
+        Box::pin(async { Ok(()) })
+    }
+
+    fn announce<'a>(&'a self, _: &'a FloatingIp) -> Outcome<'a, ()> {
+        if self.network.announce_floating(&self.host, HOST) {
+            let recorder = &self.traffic.recorder;
+            self.traffic.state().address_moves.push(recorder.now());
+            recorder.log(&self.host, Level::Story, "takes the floating IP");
+            recorder.sometimes("a floating IP moved");
+        }
+        Box::pin(async { Ok(()) })
+    }
+
+    fn pause<'a>(&'a self, _: &'a FloatingIp) -> Outcome<'a, ()> {
+        self.network.pause_floating(&self.host, PAUSE_MAX);
+        Box::pin(async { Ok(()) })
+    }
+
+    fn remove<'a>(&'a self, _: &'a FloatingIp) -> Outcome<'a, ()> {
+        self.network.remove_floating(&self.host);
+        Box::pin(async { Ok(()) })
+    }
+}
