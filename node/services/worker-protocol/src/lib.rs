@@ -6,7 +6,8 @@
 //!
 //! Reading order: [`Call`] and [`Reply`], here; [`assignment`], what a worker must run; [`report`],
 //! what it tells managers; [`volume`], how managers reach the files of volumes.
-//! [`preparation`] is what a worker gets ready in advance. [`floating_ip`] is an address that moves.
+//! [`preparation`] is what a worker gets ready in advance.
+//! [`floating_ip`] is an address that moves.
 //! Plain data: no scheduler, no state, no network.
 
 pub mod assignment;
