@@ -35,24 +35,24 @@ async function inspect(name, height = 1300) {
 }
 
 await page.goto(`file://${dir}/rehearsal.html`);
-assert.equal(await text("h1"), "One failure can take down shop-checkout and shop-search.");
-assert.match(await text("#advice"), /shop-search run on more machines.*two copies of shop-checkout.*replicas: 2/s);
+assert.match(await text("h1"), /^One failure can take down web, .* and the entrance, and lose data of db/);
+assert.match(await text("#advice"), /search run on more machines/);
 await inspect("rehearsal", Math.ceil((await page.locator(".notes").boundingBox()).y) + 24);
 await page.getByRole("button", { name: "A machine loses power" }).click();
 assert.equal(await page.locator("#matrix .part").count(), 3);
-await page.locator("#matrix .part .down").first().press("Enter");
-assert.match(await text("#detail"), /Failed calls.*Its only copy.*Run two copies.*--replay \d/s);
+await page.locator("#matrix .part .until_repaired").first().press("Enter");
+assert.match(await text("#detail"), /Downtime.*Its only replica.*--replay \d/s);
 await inspect("rehearsal-detail", 800);
 
 await page.goto(`file://${dir}/large.html`);
-assert.match(await text("#findings"), /limit of 5 s for large-db is exceeded/);
+assert.match(await text("#findings"), /limit of 5 s for db is exceeded/);
 assert.match(await text("#data-at-risk"), /Volume large-rows/);
 await inspect("large");
 await page.check("#all-columns");
-assert.equal(await page.locator("#matrix thead th").count(), 42);
+assert.equal(await page.locator("#matrix thead th").count(), 41);
 
 await page.goto(`file://${dir}/worst.html`);
-assert.match(await text("#story"), /w3.* marked down.*shop-search: [^\n]*\d+ calls failed/s);
+assert.match(await text("#story"), /shop-web: [^\n]*\d+ calls failed/);
 await inspect("worst");
 
 await page.goto(`file://${dir}/rack-loss.html`);

@@ -1,4 +1,4 @@
-# A shop with two single points of failure. mended.yaml has none.
+# A shop with a database. Two of its three machines can stop it; in mended.yaml, only one can.
 #
 #   storm rehearse compose.yaml --machines machines.toml
 #
@@ -9,7 +9,7 @@
 #   seaworthy cluster what-if
 name: shop
 
-# In place of an image: a tiny web server in Perl, which every Debian and Ubuntu has.
+# In place of each image: a tiny web server in Perl, which every Debian and Ubuntu has.
 x-server: &server
   x-process: true
   x-state: none  # so that several replicas are safe
@@ -23,7 +23,7 @@ x-server: &server
       $$port = IO::Socket::INET->new(LocalPort => $$ENV{PORT}, Listen => 64, ReuseAddr => 1) or die;
       while ($$call = $$port->accept) {
         while (<$$call>) { last if /^\r?$$/ }
-        print $$call "HTTP/1.0 200 OK\r\n\r\nHello from copy $$ENV{SEAWORTHY_SLOT}\n";
+        print $$call "HTTP/1.0 200 OK\r\n\r\nHello from replica $$ENV{SEAWORTHY_SLOT}\n";
         close $$call;
       }
   healthcheck:
@@ -31,29 +31,33 @@ x-server: &server
     interval: 5s
     start_period: 10s
 
-# An old copy stops only when a new one is healthy.
+# An old replica stops only when a new one is healthy.
 x-update: &update {order: start-first, failure_action: rollback}
 
 services:
   web:
     <<: *server
+    x-state: none
     ports: ["8080:80"]
-    deploy:
-      update_config: *update
-      replicas: 3
-
-  checkout:
-    <<: *server
-    ports: ["8081:80"]
+    depends_on: [db, search]
     deploy:
       update_config: *update
       replicas: 1
 
   search:
     <<: *server
-    ports: ["8082:80"]
+    x-state: none
+    expose: [80]
     deploy:
       update_config: *update
       replicas: 2
       placement:
         constraints: [node.hostname == w3]
+
+  db:
+    <<: *server
+    expose: [5432]
+    volumes: ["orders:/data"]
+
+volumes:
+  orders:

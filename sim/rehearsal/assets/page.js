@@ -14,6 +14,7 @@ const NAMES_MAX = 3;
 const GRADES = {
   fine: "keeps serving",
   pause: `pauses for up to ${data.pause_ms_max / 1000} s`,
+  unknown: "unknown",
   failing: "fails some calls",
   down: "down, comes back by itself",
   until_repaired: "down until repaired",
@@ -23,6 +24,8 @@ const CLASSES = ["single", "rollout", "several"];
 /** Outages of one kind share a row, which shows their worst effects. */
 const KINDS = {
   machine: "A machine loses power",
+  freeze: "A machine freezes",
+  reboot: "A machine reboots",
   zone: "A zone loses power",
   cut_machine: "A machine is cut off",
   cut_zone: "A zone is cut off",
@@ -49,15 +52,15 @@ const small = (text, className = "") => text && element("small", { className }, 
 const block = (lines) => lines.length > 0 && element("pre", {}, lines.join("\n"));
 const points = (items) => items.length > 0 && element("ul", { className: "points" }, items.map((item) => element("li", {}, item)));
 const folded = (title, ...children) => element("details", {}, element("summary", {}, title), ...children);
-const nameOf = ({ kind, name }) => (kind === "keys" ? "keys" : name);
+const nameOf = ({ kind, name }) => result.subjects.find(({ subject }) => subject.kind === kind && subject.name === name).label;
 
 function table(head, lines) {
   const line = (tag, cells) => element("tr", {}, cells.map((cell) => element(tag, {}, cell)));
   return element("table", { className: "plain" }, line("th", head), lines.map((cells) => line("td", cells)));
 }
 
-const rows = result.outages.map(({ outage, effects }, index) => {
-  const row = { ...outage, class: data.judged[index].class, kind: outage.faults.length > 1 ? "pair" : outage.faults[0].kind };
+const rows = result.outages.map(({ outage, runs, effects }, index) => {
+  const row = { ...outage, runs, class: data.judged[index].class, kind: outage.faults.length > 1 ? "pair" : outage.faults[0].kind };
   row.cells = effects.map((effect, column) => {
     const { kind, name } = effect.subject;
     const limit = result.limits.find(({ subject, exceeded_by }) => subject.kind === kind && subject.name === name && exceeded_by.includes(outage.name));
@@ -79,9 +82,11 @@ const measured = rows.filter((row) => row.cells.length).sort((a, b) => CLASSES.i
 /** The outages that the headline is about. */
 const leading = measured.filter((row) => row.class === measured[0].class);
 const columns = (leading.length ? result.subjects : [])
-  .map(({ subject }, index) => ({ subject, index, worst: worstOf(leading.map((row) => row.cells[index])) }))
-  .sort((a, b) => isSerious(b.worst) * rankOf(b.worst) - isSerious(a.worst) * rankOf(a.worst));
+  .map(({ subject, is_public }, index) => ({ subject, is_public, index, worst: worstOf(leading.map((row) => row.cells[index])) }))
+  .sort((a, b) => b.is_public - a.is_public || (a.is_public ? 0 : isSerious(b.worst) * rankOf(b.worst) - isSerious(a.worst) * rankOf(a.worst)));
 const mainColumns = columns.filter(({ worst, index }, place) => place < COLUMNS_MAX || isSerious(worst) || measured.some((row) => row.cells[index].limit));
+
+const unknown = [...new Set(rows.flatMap((row) => row.cells.flatMap((cell) => cell.unknown)))];
 
 function showVerdict() {
   const [first, ...others] = data.verdict;
@@ -100,10 +105,11 @@ function wordsOf(cell) {
   const { usual, worst } = cell.downtime;
   const percent = failingPercent(cell);
   if (cell.grade === "data_lost") return ["data lost"];
+  if (cell.grade === "unknown") return ["unknown", worst.ms > 0 && `at least ${time(worst)}`];
   if (cell.grade === "failing") return [`${percent} % of calls`, "keep failing"];
   if (worst.ms === undefined) return [time(worst), usual.ms !== undefined && `usually ${time(usual)}`];
   const failed = cell.failed_calls?.worst;
-  return [time(worst), worst.ms > 0 && result.seeds > 1 && `usually ${time(usual)}`, percent ? `${percent} % keep failing` : failed > 0 && counted(failed, "failed call")];
+  return [time(worst) + (cell.unknown.length ? " or more" : ""), worst.ms > 0 && cell.row.runs > 1 && `usually ${time(usual)}`, percent ? `${percent} % keep failing` : failed > 0 && counted(failed, "failed call")];
 }
 
 function matrixRow(title, outages, shown, className = "") {
@@ -116,7 +122,7 @@ function matrixRow(title, outages, shown, className = "") {
       { className: `${cell.grade} ${isSerious(cell) ? "serious" : ""}`, title: cell.row.title, onclick: () => showDetail(cell) },
       element("span", { className: "mark" }, figure),
       notes.map((note) => small(note)),
-      all.some((other) => other.limit) && small("over the limit", "over"),
+      all.some((other) => other.limit) && small(cell.grade === "unknown" ? "limit not met" : "over the limit", "over"),
     );
     return element("td", {}, button);
   });
@@ -139,12 +145,12 @@ function matrixGroup(outages, shown) {
   return body;
 }
 
-const copiesOf = ({ replicas }) => (replicas === null ? "on each worker" : counted(replicas, "copy", "copies"));
+const replicasOf = ({ replicas }) => (replicas === null ? "on each worker" : counted(replicas, "replica"));
 
 function showMatrix() {
   const shown = byId("all-columns").checked ? columns : mainColumns;
   const heads = shown.map(({ subject }) => {
-    const note = { keys: "and deployments", topic: "topic" }[subject.kind] ?? copiesOf(data.services.find(({ name }) => name === subject.name));
+    const note = { entrance: "one machine’s address", keys: "and deployments", topic: "topic" }[subject.kind] ?? replicasOf(data.services.find(({ name }) => name === subject.name));
     return element("th", { scope: "col" }, nameOf(subject), small(note));
   });
   const groups = [...Map.groupBy(measured, (row) => row.kind).values()];
@@ -161,12 +167,13 @@ function showLegend() {
 }
 
 const FACTS = {
-  copies_hit: ({ hit, of, machines }) => `${of === 1 ? "Its only copy" : `${hit} of its ${of} copies`} ran on ${listed(machines)}.`,
+  copies_hit: ({ hit, of, machines }) => `${of === 1 ? "Its only replica" : `${hit} of its ${of} replicas`} ran on ${listed(machines)}.`,
   pending: ({ tasks, reason }) => `${counted(tasks, "task")} found no place: ${reason}`,
-  replaced: ({ after_ms, machine }) => `A new copy started on ${machine} after ${seconds(after_ms)}.`,
+  replaced: ({ after_ms, machine }) => `A new replica started on ${machine} after ${seconds(after_ms)}.`,
   no_majority: ({ left, of }, { kind }) => `No majority was left: ${left} of ${counted(of, kind === "topic" ? "replica" : "manager")}.`,
   lease_ended: () => "A task was stopped, because its worker got no lease.",
-  needs: ({ service }) => `It needs ${service}, which was out of service. The figures include that time.`,
+  needs: ({ service }) => `It needs ${nameOf({ kind: "service", name: service })}, whose requests failed too.`,
+  disk_full: ({ machine }) => `Its writes failed, because the disk of ${machine} was full.`,
   keeps_failing: ({ percent }) => `${percent} % of the calls still failed at the end.`,
   rollout: ({ was_rolled_back }) => `The bad version was ${was_rolled_back ? "" : "not "}rolled back.`,
   not_back: () => "It was still out of service after the repair.",
@@ -181,15 +188,16 @@ function showDetail(cell) {
   // Otherwise their number shows only how long the run was.
   const callsEnd = cell.downtime.worst.ms !== undefined && !failingPercent(cell);
   const figures = [
-    spread("Without service", cell.downtime, time),
+    spread("Downtime", cell.downtime, time),
     callsEnd && spread("Failed calls", cell.failed_calls, String),
     spread("Back after the repair", cell.after_repair_ms, seconds),
   ];
   const facts = [
     ...cell.facts.map((fact) => FACTS[fact.kind](fact, subject)),
     ...cell.data_at_risk.map((risk) => `${dataName(risk, subject)} on ${listed(risk.machines)}: ${risk.is_lost ? "lost, unless there is a backup" : "out of reach until the repair"}.`),
-    !cell.failed_calls && "It gets no calls. It counts as serving while one of its processes runs.",
-    cell.limit && `This exceeds your limit of ${cell.limit.max_ms / 1000} s.`,
+    ...cell.unknown.map((reason) => `It may be worse. ${reason}`),
+    subject.kind === "entrance" && "Clients of this address reach no service while its machine is down.",
+    cell.limit && `This does not meet your limit of ${cell.limit.max_ms / 1000} s.`,
   ];
   const links = cell.advice.map((index) => element("a", { href: `#advice-${index + 1}`, onclick: close }, advice[index].title));
   const content = element(
@@ -198,7 +206,7 @@ function showDetail(cell) {
     element("button", { className: "close", onclick: close }, "Close"),
     element("h2", { id: "detail-title" }, cell.row.title),
     element("p", { className: `mark ${cell.grade}` }, `${nameOf(subject)}: ${GRADES[cell.grade]}`),
-    table([counted(result.seeds, "run"), "At best", "Usually", "At worst"], figures.filter(Boolean)),
+    table([counted(cell.row.runs, "run"), "At best", "Usually", "At worst"], figures.filter(Boolean)),
     points(facts.filter(Boolean)),
     links.length > 0 && [element("h3", {}, "What to change"), points(links)],
     element("h3", {}, `Replay the worst run, seed ${cell.worst_seed}`),
@@ -220,8 +228,8 @@ function showAdvice() {
     ),
   );
   byId("advice").append(...items);
-  const open = measured.filter((row) => row.cells.some((cell) => !cell.advice.length && (cell.limit || (isSerious(cell) && row.class !== "several"))));
-  const rest = open.length ? `There is no advice for some effects of ${listed(open.map((row) => row.name))}. Their replays show what happened.` : !items.length && "Nothing, for one failure at a time.";
+  const open = measured.filter((row) => row.cells.some((cell) => !cell.advice.length && (cell.limit || (isSerious(cell) && cell.grade !== "unknown" && row.class !== "several"))));
+  const rest = open.length ? `There is no advice for some effects of ${listed(open.map((row) => row.name))}. Their replays show what happened.` : !items.length && !unknown.length && "Nothing, for one failure at a time.";
   if (rest) byId("advice").after(element("p", { className: "dim", style: "margin-top: 10px" }, rest));
 }
 
@@ -233,7 +241,8 @@ function showDataAtRisk() {
     const fates = [lost && `lost in the outages ${lost}`, away && `out of reach in the outages ${away}`].filter(Boolean);
     return element("p", { className: lost ? "mark data_lost" : "" }, element("b", {}, name), withCode(`: ${fates.join("; ")}.`));
   });
-  const none = risks.some((risk) => risk.is_lost) ? "" : element("p", { className: "mark fine" }, "None of these outages loses data.");
+  const [grade, text] = unknown.length ? ["unknown", "No loss was found, but not everything is known."] : ["fine", "None of these outages loses data."];
+  const none = risks.some((risk) => risk.is_lost) ? "" : element("p", { className: `mark ${grade}` }, text);
   byId("data-at-risk").append(none, ...lines);
 }
 
@@ -246,9 +255,13 @@ function showReplay() {
 }
 
 function showAssumptions() {
+  byId("unknown").hidden = unknown.length === 0;
+  byId("unknown").append(points(unknown.map(withCode)) || "");
+  if (data.load_balancer_ms !== null) byId("entrance").textContent = `a load balancer that detects a dead machine in ${seconds(data.load_balancer_ms)}`;
+  else if (data.floating_ip) byId("entrance").textContent = `the floating IP, which begins on ${data.floating_ip}`;
   const machines = data.machines.map(({ name, zone, role }) => [name, zone ?? "none", role === "both" ? "manager and worker" : role]);
-  const services = data.services.map((service) => [service.name, copiesOf(service), `${seconds(service.start_ms)}${service.is_assumed ? " (assumed)" : ""}`]);
-  const tables = [table(["Machine", "Zone", "Role"], machines), table(["Service", "Copies", "Start time"], services)];
+  const services = data.services.map((service) => [nameOf({ kind: "service", name: service.name }), replicasOf(service), `${seconds(service.start_ms)}${service.is_assumed ? " (assumed)" : ""}`]);
+  const tables = [table(["Machine", "Zone", "Role"], machines), table(["Service", "Replicas", "Start time"], services)];
   byId("method").append(points(result.notes.map((note) => withCode(note.includes("`") ? note : note.replace(/--[a-z-]+/g, "`$&`")))) || "", folded("The cluster that was rehearsed", tables));
 }
 

@@ -68,15 +68,8 @@ impl Layout {
         layout.volumes = volumes
             .filter_map(|it| Some((it.name.clone(), view.worker_name(it.worker?))))
             .collect();
-        let hosts = stage.manager_hosts();
-        let machine = |id: &NodeId| {
-            Some(
-                stage
-                    .machine_of(hosts.get(id.0 as usize - 1)?)?
-                    .name
-                    .clone(),
-            )
-        };
+        let managers = stage.manager_names();
+        let machine = |id: &NodeId| managers.get(id.0 as usize - 1).cloned();
         for partition in state.streams.partitions.values() {
             if stage.topics.iter().any(|it| it.name == partition.topic) {
                 let mut replicas = partition.replicas.clone();
@@ -89,6 +82,10 @@ impl Layout {
             }
         }
         Ok(layout)
+    }
+
+    pub(crate) fn machines_of(&self, service: &str) -> &[String] {
+        self.tasks.get(service).map_or(&[], Vec::as_slice)
     }
 
     /// The partition that is written for all with the same leader and replicas as this one.

@@ -14,8 +14,10 @@ mod stage;
 mod statistics;
 
 pub use layout::{Layout, Partition};
-pub use measure::{CALL_INTERVAL, CALL_TIMEOUT, Evidence, Figures, KEYS_CALLER, RunResult};
-pub use outages::{Damage, choose, default_seeds};
+pub use measure::{
+    CALL_INTERVAL, CALL_TIMEOUT, ENTRANCE_CALLER, Evidence, Figures, KEYS_CALLER, RunResult,
+};
+pub use outages::{Damage, choose};
 pub use result::*;
-pub use stage::{OPEN_LABEL, Stage, StagedService};
-pub use statistics::effects;
+pub use stage::{Dependency, Entrance, OPEN_LABEL, Stage, StagedService};
+pub use statistics::{effects, have_converged};

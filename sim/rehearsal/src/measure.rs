@@ -5,7 +5,6 @@ use crate::{Damage, DataAtRisk, Downtime, Fact, Layout, Stage, Subject};
 use serde::{Deserialize, Serialize};
 use service::status::Phase;
 use state::ClusterState;
-use std::collections::BTreeSet;
 use std::time::Duration;
 use workloads::calls::Call;
 use workloads::ledger::TaskProcess;
@@ -16,6 +15,8 @@ pub const CALL_INTERVAL: Duration = Duration::from_millis(200);
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The name under which writes of keys are recorded. No service can have it.
 pub const KEYS_CALLER: &str = "the keys";
+/// The same for attempts to reach [`Subject::Entrance`].
+pub const ENTRANCE_CALLER: &str = "the entrance";
 /// A shorter time between two answers is no outage.
 const GAP_MIN: Duration = Duration::from_millis(500);
 /// The calls of this time before the repair show whether failures go on.
@@ -36,6 +37,7 @@ pub struct RunResult {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Figures {
     pub downtime: Downtime,
+    pub unknown: Vec<String>,
     pub failed_calls: Option<u64>,
     pub after_repair_ms: Option<u64>,
     pub data_at_risk: Vec<DataAtRisk>,
@@ -52,13 +54,15 @@ pub struct Evidence<'a> {
     /// `Duration::MAX` until the repair.
     pub repair: Duration,
     pub end: Duration,
+    /// See [`Stage::fixed_length`].
+    pub has_fixed_length: bool,
 }
 
 impl Evidence<'_> {
     /// Whether everything is in service at the end. The calls of the last seconds are enough.
     pub fn is_all_up(&self) -> bool {
         let subjects = self.stage.subjects();
-        let mut gaps = subjects.iter().flat_map(|it| self.own_gaps(&it.subject));
+        let mut gaps = subjects.iter().flat_map(|it| self.gaps_of(&it.subject));
         gaps.all(|(_, to)| to < self.end)
     }
 
@@ -74,25 +78,19 @@ impl Evidence<'_> {
     fn figures_of(&self, subject: &Subject, state: &ClusterState) -> Figures {
         let (mut facts, data_at_risk) = match subject {
             Subject::Service(name) => (self.service_facts(name, state), self.volumes_at_risk(name)),
+            Subject::Entrance => (Vec::new(), Vec::new()),
             Subject::Keys => self.replicas_at_risk([&self.managers()]),
             Subject::Topic(name) => {
                 self.replicas_at_risk(self.partitions(name).map(|it| &it.machines))
             }
         };
-        let (mut of_needs, mut callers) = (Vec::new(), self.callers(subject));
-        let is_called = !callers.is_empty();
-        for service in self.needs(subject) {
-            let gaps = self.own_gaps(&Subject::Service(service.clone()));
-            let is_failing = self.failing_percent(&service, self.fault) > 0;
-            callers.extend(is_failing.then(|| service.clone()));
-            facts.extend((is_failing || !gaps.is_empty()).then_some(Fact::Needs { service }));
-            of_needs.extend(gaps);
-        }
-        let gaps = merged([self.own_gaps(subject), of_needs.clone()].concat());
+        let (callers, gaps) = (self.callers(subject), merged(self.gaps_of(subject)));
         let longest = gaps.iter().map(|(from, to)| millis(*to - *from)).max();
-        let lasting = gaps
-            .iter()
-            .find(|(from, to)| *from + CALL_TIMEOUT < self.repair && self.repair <= *to);
+        let lasting = gaps.iter().find(|(from, to)| {
+            let began_before = *from + CALL_TIMEOUT < self.repair && self.repair <= *to;
+            // The repair itself may be what takes the subject down for good.
+            began_before || *from + CALL_TIMEOUT < self.end && self.end <= *to
+        });
         let back = lasting.map(|(_, to)| *to).filter(|to| *to < self.end);
         if self.damage.lost.is_empty() && lasting.is_some() && back.is_none() {
             facts.push(Fact::NotBack);
@@ -113,21 +111,21 @@ impl Evidence<'_> {
                     .map(|percent| Fact::KeepsFailing { percent }),
             );
         }
-        let has_failed = |call: &&Call| {
-            call.answered.is_none()
-                || of_needs
-                    .iter()
-                    .any(|(from, to)| *from < call.began && call.began + CALL_TIMEOUT < *to)
-        };
+        let failed = callers.iter().map(|caller| self.failed_calls(caller)).max();
+        let mut unknown = Vec::new();
+        if let Subject::Service(name) = subject {
+            facts.extend(self.causes(name));
+            unknown = self.unknown(name);
+        }
+        let is_over = lasting.is_none() || self.has_fixed_length && back.is_some();
         Figures {
-            downtime: lasting.map_or(Downtime::Ms(longest.unwrap_or(0)), |_| {
+            downtime: if is_over {
+                Downtime::Ms(longest.unwrap_or(0))
+            } else {
                 Downtime::UntilRepaired
-            }),
-            failed_calls: callers
-                .iter()
-                .map(|it| self.calls_of(it).filter(has_failed).count() as u64)
-                .max()
-                .filter(|_| is_called),
+            },
+            unknown,
+            failed_calls: failed.filter(|_| *subject != Subject::Entrance),
             after_repair_ms: back.map(|at| millis(at - self.repair)),
             data_at_risk,
             facts,
@@ -147,10 +145,8 @@ impl Evidence<'_> {
 
     fn callers(&self, subject: &Subject) -> Vec<String> {
         match subject {
-            Subject::Service(name) => {
-                let entrance = self.stage.service(name).and_then(|it| it.entrance);
-                Vec::from_iter(entrance.map(|_| name.clone()))
-            }
+            Subject::Service(name) => vec![name.clone()],
+            Subject::Entrance => vec![ENTRANCE_CALLER.to_owned()],
             Subject::Keys => vec![KEYS_CALLER.to_owned()],
             Subject::Topic(name) => self
                 .partitions(name)
@@ -161,6 +157,12 @@ impl Evidence<'_> {
 
     fn calls_of(&self, caller: &str) -> impl Iterator<Item = &Call> {
         self.calls.iter().filter(move |it| it.service == caller)
+    }
+
+    fn failed_calls(&self, caller: &str) -> u64 {
+        self.calls_of(caller)
+            .filter(|call| call.answered.is_none())
+            .count() as u64
     }
 
     fn processes_of(&self, service: &str) -> impl Iterator<Item = &TaskProcess> {
@@ -176,12 +178,9 @@ impl Evidence<'_> {
         (100 * failed / calls.len().max(1)) as u32
     }
 
-    /// The times without service, whatever the subject depends on. They may overlap.
-    fn own_gaps(&self, subject: &Subject) -> Vec<Period> {
+    /// The periods of downtime. Those of a topic's partitions may overlap.
+    fn gaps_of(&self, subject: &Subject) -> Vec<Period> {
         let (callers, whole) = (self.callers(subject), (self.fault, self.end));
-        if let (Subject::Service(name), []) = (subject, &callers[..]) {
-            return gaps(self.serving(name), whole);
-        }
         let answers = |caller| {
             self.calls_of(caller)
                 .filter_map(|it| it.answered)
@@ -193,37 +192,44 @@ impl Evidence<'_> {
             .collect()
     }
 
-    /// When the processes of a service were ready, and their machines within reach.
-    fn serving(&self, service: &str) -> Vec<Period> {
-        let mut periods = Vec::new();
-        for process in self.processes_of(service) {
-            match process.serving_span(self.end) {
-                Some((from, to)) if self.damage.is_away(&process.host) => {
-                    periods.extend([(from, to.min(self.fault)), (from.max(self.repair), to)]);
-                }
-                period => periods.extend(period),
-            }
+    /// What explains the failed requests of a service, besides the loss of its tasks.
+    fn causes(&self, name: &str) -> Vec<Fact> {
+        let services = self.stage.with_dependencies(name);
+        let failed = services
+            .split_first()
+            .filter(|_| self.failed_calls(name) > 0);
+        let Some((own, others)) = failed else {
+            return Vec::new();
+        };
+        let others = others.iter().map(|other| other.spec.name.clone());
+        let failing = others.filter(|other| self.failed_calls(other) > 0);
+        let mut facts = Vec::from_iter(failing.map(|service| Fact::Needs { service }));
+        if own.spec.volumes.iter().any(|mount| !mount.read_only) {
+            let full = self.damage.full.iter();
+            let full = full.filter(|machine| self.layout.machines_of(name).contains(machine));
+            facts.extend(full.cloned().map(|machine| Fact::DiskFull { machine }));
         }
-        periods.retain(|(from, to)| from < to);
-        periods
+        facts
     }
 
-    /// The services that a subject needs, also through others.
-    fn needs(&self, subject: &Subject) -> BTreeSet<String> {
-        let mut found = BTreeSet::new();
-        let Subject::Service(own) = subject else {
-            return found;
+    /// What is unknown about a service, or about one that it needs.
+    fn unknown(&self, name: &str) -> Vec<String> {
+        let is_hit = |service: &String| {
+            let mut machines = self.layout.machines_of(service).iter();
+            self.damage.rollouts.contains(service)
+                || machines.any(|machine| self.damage.touches(machine))
         };
-        let mut open = vec![own];
-        while let Some(name) = open.pop() {
-            if let Some(service) = self.stage.service(name)
-                && found.insert(name.clone())
-            {
-                open.extend(&service.needs);
+        let mut reasons = Vec::new();
+        for service in self.stage.with_dependencies(name) {
+            reasons.extend_from_slice(&service.unknown);
+            if service.failover_group.iter().any(is_hit) {
+                let label = self.stage.label(&service.spec.name);
+                reasons.push(format!(
+                    "The failover within {label} is up to that application, and is not simulated."
+                ));
             }
         }
-        found.remove(own);
-        found
+        reasons
     }
 
     fn away(&self, machines: &[String]) -> Vec<String> {
@@ -239,8 +245,8 @@ impl Evidence<'_> {
 
     fn service_facts(&self, name: &str, state: &ClusterState) -> Vec<Fact> {
         let (mut facts, during) = (Vec::new(), self.fault..self.repair);
-        let before = self.layout.tasks.get(name).cloned().unwrap_or_default();
-        let mut machines = self.away(&before);
+        let before = self.layout.machines_of(name);
+        let mut machines = self.away(before);
         let (hit, of) = (machines.len() as u32, before.len() as u32);
         machines.dedup();
         facts.extend((hit > 0).then_some(Fact::CopiesHit { hit, of, machines }));

@@ -1,18 +1,14 @@
 //! Which outages a cluster gets, their names, and the machines that they hit.
 
-use crate::{Fault, Layout, Outage, Stage};
+use crate::{Entrance, Fault, Layout, Outage, Stage};
 use blueprint::Machine;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// Machines that are cut off, and that get a full disk, unless the user chooses.
+/// Machines that reboot, are cut off, and get a full disk, unless the user chooses.
 const SAMPLES_MAX: usize = 3;
-/// Two minutes on two cores, in microseconds.
-const BUDGET_US: u64 = 240_000_000;
-/// CPU time for a virtual second of a manager, a worker, a caller of a service and a
-/// producer, in microseconds.
-const COSTS_US: [u64; 4] = [1_200, 450, 1_600, 4_000];
-const FORMS: &str = "machine:NAME, zone:NAME, leader, majority, managers, cut:MACHINE, \
+const FORMS: &str = "machine:NAME, freeze:MACHINE, reboot:MACHINE, \
+    zone:NAME, leader, majority, managers, cut:MACHINE, \
     cut-zone:NAME, link:MACHINE,MACHINE, full-disk:MACHINE, lost-disk:MACHINE, rollout:SERVICE, \
     several joined by +, or a kind alone, such as machine or pairs";
 
@@ -22,6 +18,8 @@ impl Fault {
         let alone = |kind, title: &str| (kind, String::new(), title.to_owned());
         match self {
             Fault::Machine(it) => ("machine", it.clone(), format!("machine {it} loses power")),
+            Fault::Freeze(name) => ("freeze", name.clone(), format!("machine {name} freezes")),
+            Fault::Reboot(name) => ("reboot", name.clone(), format!("machine {name} reboots")),
             Fault::Zone(it) => ("zone", it.clone(), format!("zone {it} loses power")),
             Fault::Leader => alone("leader", "the leader's machine loses power"),
             Fault::Majority => alone("majority", "a majority of the managers loses power"),
@@ -64,6 +62,8 @@ impl Fault {
             ("majority", "") => Fault::Majority,
             ("managers", "") => Fault::Managers,
             ("machine", name) => Fault::Machine(machine(name)?),
+            ("freeze", name) => Fault::Freeze(machine(name)?),
+            ("reboot", name) => Fault::Reboot(machine(name)?),
             ("zone", name) => Fault::Zone(zone(name)?),
             ("cut", name) => Fault::CutMachine(machine(name)?),
             ("cut-zone", name) => Fault::CutZone(zone(name)?),
@@ -123,8 +123,25 @@ impl Outage {
         }
     }
 
+    /// The manager that leads in the run with this seed, from 1: first one that the outage hits,
+    /// then one that it spares, and so on. Who leads makes the largest difference between runs.
+    pub fn leader(&self, stage: &Stage, seed: u64) -> String {
+        let managers = stage.manager_names();
+        let damage = Damage::of(self, stage, &managers[0]);
+        let is_hit = seed % 2 == 1;
+        let mut fitting = Vec::from_iter(
+            managers
+                .iter()
+                .filter(|name| damage.touches(name) == is_hit),
+        );
+        if fitting.is_empty() {
+            fitting.extend(&managers);
+        }
+        fitting[(seed.saturating_sub(1) / 2) as usize % fitting.len()].clone()
+    }
+
     /// Whether it has a single cause, which a cluster can be built to survive.
-    pub(crate) fn is_single(&self) -> bool {
+    pub fn is_single(&self) -> bool {
         matches!(&self.faults[..], [fault] if !matches!(fault, Fault::Majority | Fault::Managers))
     }
 }
@@ -147,28 +164,7 @@ pub fn choose(stage: &Stage, layout: &Layout, wanted: &[String]) -> Result<Vec<O
     Ok(chosen)
 }
 
-/// Runs of each outage that fit the budget. It is an estimate, and the same on every machine.
-pub fn default_seeds(stage: &Stage, layout: &Layout, outages: &[Outage]) -> u64 {
-    let called = stage.services.iter().filter(|it| it.entrance.is_some());
-    let counts = [
-        stage.managers().count(),
-        stage.workers().count(),
-        called.count(),
-        layout.probed().count(),
-    ];
-    let second_us: u64 = counts
-        .iter()
-        .zip(COSTS_US)
-        .map(|(count, cost)| *count as u64 * cost)
-        .sum();
-    let seconds = outages.iter().map(|outage| {
-        let (least, most) = stage.hold(&outage.faults);
-        (least + (most - least) / 10).as_secs() + 15
-    });
-    (BUDGET_US / (second_us * seconds.sum::<u64>()).max(1)).clamp(2, 20)
-}
-
-/// Unless `is_complete`, only some machines and links are cut, and only some disks fail.
+/// Unless `is_complete`, faults that would repeat others are left out.
 fn list(stage: &Stage, layout: &Layout, is_complete: bool) -> Vec<Outage> {
     let (all, managers) = (names(&stage.blueprint.machines), names(stage.managers()));
     let mut zones = Some(zones(stage))
@@ -182,18 +178,21 @@ fn list(stage: &Stage, layout: &Layout, is_complete: bool) -> Vec<Outage> {
         with_data.retain(|name| managers.first() == Some(name) || layout.has_sole_data(name));
     }
     let mut faults = Vec::from_iter(all.iter().cloned().map(Fault::Machine));
+    let busiest = by_services(stage, layout);
+    // To the other machines, a freeze looks like a cut.
+    let frozen = if is_complete { &all[..] } else { &busiest[..1] };
+    faults.extend(frozen.iter().cloned().map(Fault::Freeze));
+    faults.extend(samples.iter().cloned().map(Fault::Reboot));
     faults.extend(zones.iter().cloned().map(Fault::Zone));
-    faults.extend((managers.len() > 1).then_some(Fault::Leader));
     faults.extend((managers.len() > 2).then_some(Fault::Majority));
     faults.extend((managers.len() > 1).then_some(Fault::Managers));
     if all.len() > 1 {
         faults.extend(samples.iter().cloned().map(Fault::CutMachine));
     }
     faults.extend(zones.iter().cloned().map(Fault::CutZone));
-    let busiest = by_services(stage, layout);
     let mut links = BTreeSet::from_iter(first_two(&managers));
-    links.extend(first_two(&busiest));
-    if is_complete {
+    links.extend(used_links(stage, layout));
+    if is_complete || all.len() <= SAMPLES_MAX {
         for a in &all {
             links.extend(
                 all.iter()
@@ -203,7 +202,8 @@ fn list(stage: &Stage, layout: &Layout, is_complete: bool) -> Vec<Outage> {
         }
     }
     faults.extend(links.into_iter().map(|(a, b)| Fault::CutLink(a, b)));
-    faults.extend(samples.into_iter().map(Fault::FullDisk));
+    let full = BTreeSet::from_iter(samples.iter().chain(layout.volumes.values()));
+    faults.extend(full.into_iter().cloned().map(Fault::FullDisk));
     faults.extend(with_data.into_iter().map(Fault::LostDisk));
     faults.extend(
         stage
@@ -216,6 +216,29 @@ fn list(stage: &Stage, layout: &Layout, is_complete: bool) -> Vec<Outage> {
         .chain(pairs(stage, &busiest))
         .map(Outage::of)
         .collect()
+}
+
+/// The links that requests cross. A proxy prefers the replicas on its own machine.
+fn used_links(stage: &Stage, layout: &Layout) -> BTreeSet<(String, String)> {
+    let entrances = match &stage.entrance {
+        Entrance::Machine(name) | Entrance::FloatingIp { holder: name } => vec![name.clone()],
+        Entrance::LoadBalancer { .. } => names(stage.blueprint.active_workers()),
+    };
+    let mut links = BTreeSet::new();
+    for service in &stage.services {
+        let targets = layout.machines_of(&service.spec.name);
+        let callers = stage.callers(&service.spec.name).into_iter();
+        let inside = callers.flat_map(|caller| layout.machines_of(caller));
+        let outside = entrances.iter().filter(|_| service.public.is_some());
+        for from in inside.chain(outside).filter(|from| !targets.contains(from)) {
+            links.extend(
+                targets
+                    .iter()
+                    .map(|to| (from.min(to).clone(), from.max(to).clone())),
+            );
+        }
+    }
+    links
 }
 
 /// One pair of each kind in which the second fault takes away what the first one needs.
@@ -286,6 +309,10 @@ pub struct Damage {
     pub off: BTreeSet<String>,
     /// Those of them that do not come back.
     pub lost: BTreeSet<String>,
+    /// Those of them that shut down gracefully first.
+    pub rebooting: BTreeSet<String>,
+    /// Each is also an island.
+    pub frozen: BTreeSet<String>,
     /// Groups that reach nobody else.
     pub islands: Vec<Vec<String>>,
     pub links: Vec<(String, String)>,
@@ -305,6 +332,8 @@ impl Damage {
         for fault in outage.faults.iter().cloned() {
             match fault {
                 Fault::Machine(name) => damage.off.extend([name]),
+                Fault::Freeze(name) => damage.frozen.extend([name]),
+                Fault::Reboot(name) => damage.rebooting.extend([name]),
                 Fault::Zone(zone) => damage.off.extend(in_zone(stage, &zone)),
                 Fault::Leader => damage.off.extend(first(1)),
                 Fault::Majority => damage.off.extend(first(managers.len() / 2 + 1)),
@@ -317,8 +346,19 @@ impl Damage {
                 Fault::Rollout(name) => damage.rollouts.extend([name]),
             }
         }
-        damage.off.extend(damage.lost.iter().cloned());
         damage
+            .off
+            .extend(damage.lost.union(&damage.rebooting).cloned());
+        damage
+            .islands
+            .extend(damage.frozen.iter().map(|name| vec![name.clone()]));
+        damage
+    }
+
+    /// Whether any fault involves this machine.
+    pub(crate) fn touches(&self, machine: &str) -> bool {
+        let is_cut = self.links.iter().any(|(a, b)| a == machine || b == machine);
+        is_cut || self.is_away(machine) || self.full.contains(machine)
     }
 
     /// Whether callers cannot reach this machine.

@@ -5,9 +5,9 @@ use std::fmt;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Rehearsal {
-    /// Runs of each outage.
+    /// The largest number of runs of one outage.
     pub seeds: u64,
-    /// All services, then the keys, then the topics.
+    /// The services, first those that users call. Then the entrance, the keys and the topics.
     pub subjects: Vec<Watched>,
     pub outages: Vec<OutageResult>,
     /// Whether `--outage` chose the outages, so that others were not tried.
@@ -17,11 +17,24 @@ pub struct Rehearsal {
     pub notes: Vec<String>,
 }
 
+impl Rehearsal {
+    /// See [`Watched::label`].
+    pub fn label(&self, subject: &Subject) -> String {
+        let found = self
+            .subjects
+            .iter()
+            .find(|watched| watched.subject == *subject);
+        found.map_or_else(|| subject.to_string(), |watched| watched.label.clone())
+    }
+}
+
 /// Something that users of the cluster need.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(tag = "kind", content = "name", rename_all = "snake_case")]
 pub enum Subject {
     Service(String),
+    /// The address of one machine, in a cluster without a floating IP or a load balancer.
+    Entrance,
     /// Writes to the key-value store. Deployments and rescheduling need the same majority.
     Keys,
     Topic(String),
@@ -32,6 +45,7 @@ impl fmt::Display for Subject {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Subject::Service(name) => out.pad(name),
+            Subject::Entrance => out.pad("entrance"),
             Subject::Keys => out.pad("keys"),
             Subject::Topic(name) => out.pad(&format!("topic:{name}")),
         }
@@ -41,8 +55,10 @@ impl fmt::Display for Subject {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watched {
     pub subject: Subject,
-    /// False for a service without a TCP port. It is in service while one of its processes is.
-    pub is_called: bool,
+    /// Its name for people. That of a service is the one in its Compose file.
+    pub label: String,
+    /// Whether it is a service that clients outside of the cluster call.
+    pub is_public: bool,
 }
 
 /// One fault, or two at the same time.
@@ -60,6 +76,10 @@ pub struct Outage {
 pub enum Fault {
     /// This machine loses power.
     Machine(String),
+    /// This machine hangs, and its network is silent. It continues later.
+    Freeze(String),
+    /// This machine shuts down gracefully, and starts again.
+    Reboot(String),
     /// All machines of this zone lose power.
     Zone(String),
     /// The machine of the leading manager loses power.
@@ -85,6 +105,7 @@ pub enum Fault {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct OutageResult {
     pub outage: Outage,
+    pub runs: u64,
     /// One for each of [`Rehearsal::subjects`], in that order.
     pub effects: Vec<Effect>,
     /// Runs in which a checker failed. Each shows a bug of Seaworthy or of its simulator.
@@ -96,10 +117,13 @@ pub struct OutageResult {
 pub struct Effect {
     pub subject: Subject,
     pub downtime: Spread<Downtime>,
-    /// Of five calls a second. None if the subject is not called. With
+    /// What could not be read or is not simulated, in sentences. Unless this is empty, the real
+    /// effect may be worse than the figures.
+    pub unknown: Vec<String>,
+    /// Of five calls a second. None for [`Subject::Entrance`]. With
     /// [`Downtime::UntilRepaired`] or [`Fact::KeepsFailing`], it shows only how long the run was.
     pub failed_calls: Option<Spread<u64>>,
-    /// From the repair until the first answer, in the runs with [`Downtime::UntilRepaired`].
+    /// From the repair until the first answer, in the runs in which it was down until then.
     pub after_repair_ms: Option<Spread<u64>>,
     /// Of all runs.
     pub data_at_risk: Vec<DataAtRisk>,
@@ -118,12 +142,13 @@ pub struct Spread<T> {
     pub worst: T,
 }
 
-/// Time without service: the longest time between two answers. Less than 500 ms counts as 0.
+/// The longest time between two successful responses. Less than 500 ms counts as 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Downtime {
     Ms(u64),
-    /// The cluster does not bring the subject back by itself.
+    /// The cluster does not bring the subject back by itself. If the outage has a fixed length:
+    /// the subject did not come back after it either.
     UntilRepaired,
 }
 
@@ -166,10 +191,12 @@ pub enum Fact {
     NoMajority { left: u32, of: u32 },
     /// A task was stopped, because its worker got no lease.
     LeaseEnded,
-    /// It depends on this service, which was out of service. The figures include that time.
+    /// It depends on this service, whose requests failed too.
     Needs { service: String },
     /// It answers, but this share of the calls still failed at the end.
     KeepsFailing { percent: u32 },
+    /// The disk of its volume on this machine was full, so its writes failed.
+    DiskFull { machine: String },
     /// What became of the bad version.
     Rollout { was_rolled_back: bool },
     /// It was still out of service after the repair.
@@ -190,6 +217,6 @@ pub struct LimitResult {
     pub max_ms: u64,
     /// Names of the outages whose worst run exceeds it. Pairs, [`Fault::Majority`] and
     /// [`Fault::Managers`] count only if `--outage` chose them.
-    /// [`Fact::KeepsFailing`] exceeds every limit.
+    /// [`Fact::KeepsFailing`] and [`Effect::unknown`] exceed every limit.
     pub exceeded_by: Vec<String>,
 }

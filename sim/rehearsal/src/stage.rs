@@ -1,23 +1,31 @@
-//! A described cluster in the terms of the simulator: hosts, and services with simulated tasks.
+//! A described cluster in the terms of the simulator: its services as simulated containers.
 
 use crate::{Fault, Subject, Watched};
+use advice::State;
 use base::knobs::Knobs;
 use blueprint::{Blueprint, Machine, START_MS_DEFAULT, Topic};
-use scenarios::Entrance;
 use service::Spec;
-use service::spec::{Mode, Port, PortMode};
+use service::graph::Graph;
+use service::spec::{Mode, PortMode};
 use std::collections::BTreeSet;
 use std::time::Duration;
+use workloads::stacks::{self, Destination};
 
 /// A service whose tasks have given machines runs only on workers with this label and value. They
 /// get it one at a time while the tasks are placed, and then all keep it.
 pub const OPEN_LABEL: (&str, &str) = ("rehearsal", "open");
 /// Hosts of the simulator itself.
 const RESERVED_NAMES: [&str; 2] = ["users", "operator"];
+/// The ports of simulated managers and workers. A real cluster may use others.
+const NODE_PORTS: [u16; 5] = [2_379, 8_001, 8_101, 8_201, 9_092];
+/// A container is reachable on any port. This one is called if none is known.
+const PORT_DEFAULT: u16 = 80;
+/// How long a rebooting machine is off, unless the user says otherwise.
+const REBOOT_TIME: Duration = Duration::from_secs(30);
 /// A broker takes records for this long without the leader of the managers.
 const BROKER_LEASE: Duration = Duration::from_secs(30);
-/// A rollout is watched for this long at most.
-const ROLLOUT_MAX: Duration = Duration::from_secs(900);
+/// A rollout, or the delay of a failover, is watched for this long at most.
+const WATCH_MAX: Duration = Duration::from_secs(900);
 /// Time for elections, retries and reports, besides what settings say.
 const SLACK: Duration = Duration::from_secs(60);
 
@@ -28,21 +36,52 @@ pub struct Stage {
     pub services: Vec<StagedService>,
     /// The topics, without partitions that would only repeat others.
     pub topics: Vec<Topic>,
-    /// The port of the workers' own API. No service has it.
-    pub worker_port: u16,
+    pub entrance: Entrance,
+    /// Whether a client writes to the key-value store.
+    pub has_keys: bool,
+    /// None: until the cluster has done all that it does by itself.
+    pub outage_length: Option<Duration>,
     /// Also those that the blueprint had.
     pub notes: Vec<String>,
+}
+
+/// How clients outside of the cluster reach it.
+#[derive(Clone, Debug)]
+pub enum Entrance {
+    /// The address of this machine. While it is down, services are measured through another one,
+    /// and [`Subject::Entrance`] shows the outage.
+    Machine(String),
+    FloatingIp {
+        holder: String,
+    },
+    LoadBalancer {
+        detection: Duration,
+    },
+}
+
+/// A service that another one calls.
+#[derive(Clone, Debug)]
+pub struct Dependency {
+    pub service: String,
+    pub port: u16,
 }
 
 #[derive(Clone, Debug)]
 pub struct StagedService {
     /// Its command is that of a simulated task.
     pub spec: Spec,
-    /// None if no proxy leads to it.
-    pub entrance: Option<Entrance>,
+    /// Its first route or published TCP port.
+    pub public: Option<Destination>,
+    /// The port on which it is called by name.
+    pub port: u16,
     /// The machine of each task. Empty if the scheduler or its volumes decide.
     pub pinned: Vec<String>,
-    pub needs: Vec<String>,
+    /// Each request needs a response from one service of each group. Only peers share a group.
+    pub needs: Vec<Vec<Dependency>>,
+    /// Why its figures may be wrong in any outage.
+    pub unknown: Vec<String>,
+    /// If the application has a failover of its own, the services among which that happens.
+    pub failover_group: Vec<String>,
     pub start: Duration,
 }
 
@@ -67,20 +106,23 @@ impl Stage {
             START_MS_DEFAULT / 1_000
         );
         blueprint.note_names(&assumed, &unknown);
-        let mut used = BTreeSet::new();
+        let (graph, mut notes) = (blueprint.graph(), std::mem::take(&mut blueprint.notes));
+        let mut services = Vec::new();
         for service in &blueprint.services {
-            used.extend(service.spec.ports.iter().map(|port| port.host));
-            used.extend(service.spec.routes.iter().map(|route| route.port()));
+            services.push(StagedService::new(service, &blueprint, &graph, &mut notes));
         }
-        let mut free = (8_081..=u16::MAX).filter(|port| !used.contains(port));
-        let mut free_port = || free.next().ok_or("the services leave no port free");
-        let worker_port = free_port()?;
-        let (mut services, mut notes) = (Vec::new(), std::mem::take(&mut blueprint.notes));
-        for service in &blueprint.services {
-            services.push(StagedService::new(service, free_port()?, &mut notes));
-        }
-        if services.iter().any(|it| !it.spec.volumes.is_empty()) {
-            notes.push("Simulated tasks write nothing. A real one may fail when the disk of its volume is full.".to_owned());
+        let free = services
+            .iter_mut()
+            .filter(|service| service.pinned.is_empty());
+        service::grouping::set_upcoming(free.map(|service| &mut service.spec).collect());
+        let entrance = Entrance::of(&blueprint);
+        if let Entrance::Machine(name) = &entrance
+            && services.iter().any(|service| service.public.is_some())
+        {
+            notes.push(format!(
+                "Without --floating-ip or --load-balancer, the entrance is the address of {name}. \
+                 While that is down, services are measured through another machine."
+            ));
         }
         let managers = blueprint
             .machines
@@ -93,10 +135,12 @@ impl Stage {
             .map(|topic| reduced(topic, managers))
             .collect();
         Ok(Stage {
+            has_keys: services.is_empty() || has_fragile_quorum(&blueprint),
             blueprint,
             services,
             topics,
-            worker_port,
+            entrance,
+            outage_length: None,
             notes,
         })
     }
@@ -118,39 +162,88 @@ impl Stage {
         Ok(self.blueprint.service(name)?.spec.name.clone())
     }
 
-    /// The hosts of the managers, in the order of their ids.
-    pub fn manager_hosts(&self) -> Vec<String> {
-        Vec::from_iter(BTreeSet::from_iter(self.managers().map(manager_host)))
+    /// In the order of their ids.
+    pub fn manager_names(&self) -> Vec<String> {
+        Vec::from_iter(BTreeSet::from_iter(
+            self.managers().map(|manager| manager.name.clone()),
+        ))
     }
 
-    /// The simulator has one node on a host. So a machine with both roles is two hosts.
-    pub fn hosts<'a>(&self, machines: impl IntoIterator<Item = &'a String>) -> BTreeSet<String> {
-        let machines = machines
-            .into_iter()
-            .filter_map(|name| self.machine_of(name));
-        machines
-            .flat_map(|machine| [machine.name.clone(), manager_host(machine)])
-            .collect()
+    /// Whether `init` and `join` can create these machines. Others are set up by hand.
+    pub fn fits_init(&self) -> bool {
+        matches!(self.managers().count(), 1 | 3) && self.managers().all(Machine::is_worker)
     }
 
-    pub fn machine_of(&self, host: &str) -> Option<&Machine> {
-        let name = host.strip_suffix(".manager").unwrap_or(host);
-        self.blueprint.machines.iter().find(|it| it.name == name)
+    pub fn machine(&self, name: &str) -> Option<&Machine> {
+        self.blueprint
+            .machines
+            .iter()
+            .find(|machine| machine.name == name)
+    }
+
+    /// The services that call `name` directly.
+    pub fn callers(&self, name: &str) -> Vec<&str> {
+        let all = self.services.iter();
+        let callers = all.filter(|caller| caller.dependencies().any(|called| called == name));
+        callers.map(|caller| caller.spec.name.as_str()).collect()
+    }
+
+    /// A service, and then all that it needs, also through others.
+    pub(crate) fn with_dependencies(&self, name: &str) -> Vec<&StagedService> {
+        let (mut found, mut next) = (Vec::from_iter(self.service(name)), 0);
+        while let Some(service) = found.get(next).copied() {
+            for name in service.dependencies() {
+                if found.iter().all(|known| known.spec.name != name) {
+                    found.extend(self.service(name));
+                }
+            }
+            next += 1;
+        }
+        found
+    }
+
+    /// The name of a service in its file, unless another stack has it too.
+    pub(crate) fn label(&self, name: &str) -> String {
+        let key = self
+            .blueprint
+            .service(name)
+            .map_or(name, |service| service.key());
+        let namesakes = self
+            .blueprint
+            .services
+            .iter()
+            .filter(|other| other.key() == key);
+        String::from(if namesakes.count() == 1 { key } else { name })
     }
 
     pub fn subjects(&self) -> Vec<Watched> {
-        let services = self.services.iter().map(|service| Watched {
-            subject: Subject::Service(service.spec.name.clone()),
-            is_called: service.entrance.is_some(),
+        let mut services = Vec::from_iter(&self.services);
+        // A database may be published too, but users call the service in front of it.
+        services.sort_by_cached_key(|service| {
+            let name = &service.spec.name;
+            let reach = self.with_dependencies(name).len();
+            (service.public.is_none(), std::cmp::Reverse(reach))
         });
-        let topics = self.topics.iter().map(|it| Subject::Topic(it.name.clone()));
-        let stores = std::iter::once(Subject::Keys).chain(topics);
-        services
-            .chain(stores.map(|subject| Watched {
-                subject,
-                is_called: true,
-            }))
-            .collect()
+        let mut all = Vec::from_iter(services.into_iter().map(|service| Watched {
+            subject: Subject::Service(service.spec.name.clone()),
+            label: self.label(&service.spec.name),
+            is_public: service.public.is_some(),
+        }));
+        let is_public = all.iter().any(|watched| watched.is_public);
+        let has_one_address = is_public && matches!(self.entrance, Entrance::Machine(_));
+        let mut others = Vec::from_iter(has_one_address.then_some(Subject::Entrance));
+        others.extend(self.has_keys.then_some(Subject::Keys));
+        others.extend(
+            self.topics
+                .iter()
+                .map(|topic| Subject::Topic(topic.name.clone())),
+        );
+        all.extend(others.into_iter().map(|subject| Watched {
+            label: subject.to_string(),
+            subject,
+            is_public: false,
+        }));
+        all
     }
 
     /// Longest time until services run, at the start and after a repair.
@@ -162,8 +255,17 @@ impl Stage {
         each.max().unwrap_or_default() + SLACK
     }
 
+    /// How long these faults last, if that does not depend on what the cluster does.
+    pub fn fixed_length(&self, faults: &[Fault]) -> Option<Duration> {
+        let is_reboot = matches!(faults, [Fault::Reboot(_)]);
+        self.outage_length.or(is_reboot.then_some(REBOOT_TIME))
+    }
+
     /// How long these faults last at least, so that all timers of the cluster expire, and at most.
     pub fn hold(&self, faults: &[Fault]) -> (Duration, Duration) {
+        if let Some(length) = self.fixed_length(faults) {
+            return (length, length);
+        }
         let knobs = Knobs::default();
         let down = self.blueprint.settings.down_after_ms;
         let mut timers = down.map_or(knobs.worker_down, Duration::from_millis);
@@ -173,18 +275,55 @@ impl Stage {
         if !self.topics.is_empty() {
             timers = timers.max(BROKER_LEASE);
         }
+        let delays = self
+            .services
+            .iter()
+            .map(|service| service.spec.failover.delay_ms);
+        timers += Duration::from_millis(delays.max().unwrap_or(0)).min(WATCH_MAX);
         let is_rollout = |fault: &Fault| matches!(fault, Fault::Rollout(_));
         if faults.iter().all(is_rollout) {
             timers = Duration::ZERO;
         }
-        let rollout = ROLLOUT_MAX * u32::from(faults.iter().any(is_rollout));
+        let rollout = WATCH_MAX * u32::from(faults.iter().any(is_rollout));
         (timers, timers + rollout + self.start_max())
     }
 }
 
+impl Entrance {
+    fn of(cluster: &Blueprint) -> Self {
+        match (
+            cluster.settings.load_balancer_ms,
+            cluster.settings.floating_ip.clone(),
+        ) {
+            (Some(ms), _) => Entrance::LoadBalancer {
+                detection: Duration::from_millis(ms),
+            },
+            (None, Some(holder)) => Entrance::FloatingIp { holder },
+            (None, None) => {
+                let first = cluster.active_workers().next();
+                Entrance::Machine(first.unwrap_or(&cluster.machines[0]).name.clone())
+            }
+        }
+    }
+}
+
 impl StagedService {
-    fn new(service: &blueprint::Service, free_port: u16, notes: &mut Vec<String>) -> Self {
+    fn new(
+        service: &blueprint::Service,
+        cluster: &Blueprint,
+        graph: &Graph,
+        notes: &mut Vec<String>,
+    ) -> Self {
         let mut spec = service.spec.clone();
+        // The graph says who calls whom, so one network serves all.
+        spec.image = Some("sim".to_owned());
+        spec.container.networks = ["rehearsal".to_owned()].into();
+        spec.upstreams.clear();
+        if spec.stack.is_some() && spec.placement.peer_group.is_none() {
+            // Otherwise their common image could make services look like peers.
+            spec.placement.peer_group = Some(spec.name.clone());
+        }
+        avoid_node_ports(&mut spec, cluster);
         let start_ms = service.start_ms.unwrap_or(START_MS_DEFAULT);
         let allowed_ms = spec.health.as_ref().map_or(u64::MAX, |health| {
             health
@@ -214,18 +353,35 @@ impl StagedService {
                 .constraints
                 .push(format!("node.labels.{label} == {value}"));
         }
+        let (public, mut unknown) = (public_destination(&spec), service.unknowns());
+        let bypasses_proxy = service.host_network || !spec.host_ports().is_empty();
+        if public.is_none() && (bypasses_proxy || spec.published_udp_ports().next().is_some()) {
+            unknown.push(format!(
+                "Clients reach {} over UDP or at the address of its machine, which is not simulated.",
+                service.key()
+            ));
+        }
+        let mut failover_group = graph.peers(&spec.name).to_vec();
+        if failover_group.is_empty() && State::of(&service.spec) == State::Replicated {
+            failover_group.push(spec.name.clone());
+        }
         StagedService {
-            entrance: open_entrance(&mut spec, free_port),
+            public,
+            port: spec.port_targets().first().copied().unwrap_or(PORT_DEFAULT),
+            needs: needs(&spec.name, graph),
+            unknown,
+            failover_group,
             spec,
             pinned,
-            needs: service
-                .spec
-                .depends_on
-                .iter()
-                .map(|text| service::graph::split_port(text).0.to_owned())
-                .collect(),
             start: Duration::from_millis(start_ms),
         }
+    }
+
+    pub(crate) fn dependencies(&self) -> impl Iterator<Item = &str> {
+        self.needs
+            .iter()
+            .flatten()
+            .map(|called| called.service.as_str())
     }
 
     /// The version of [`Fault::Rollout`].
@@ -237,32 +393,82 @@ impl StagedService {
     }
 }
 
-fn manager_host(machine: &Machine) -> String {
-    let has_both = machine.is_manager() && machine.is_worker();
-    machine.name.clone() + if has_both { ".manager" } else { "" }
+/// Whether one machine or zone takes the managers' quorum with it. That stops failovers and
+/// deployments, so it is shown even if no application uses the key-value store.
+fn has_fragile_quorum(cluster: &Blueprint) -> bool {
+    let managers = cluster
+        .machines
+        .iter()
+        .filter(|machine| machine.is_manager());
+    let places = Vec::from_iter(managers.map(Machine::zone));
+    let zones = BTreeSet::from_iter(cluster.machines.iter().filter_map(Machine::zone));
+    let has_half = |zone: &&str| {
+        2 * places.iter().filter(|place| **place == Some(*zone)).count() >= places.len()
+    };
+    places.len() < 3 || zones.len() > 1 && zones.iter().any(has_half)
 }
 
-/// Lets callers reach the service through its first route, or else through a new first
-/// port. That also stands for the way from other services to a port that is not published.
-fn open_entrance(spec: &mut Spec, free_port: u16) -> Option<Entrance> {
-    if !spec.routes.is_empty() {
-        return Some(Entrance::Route);
+/// Calls between peers are left out: one does not fail with another.
+fn needs(name: &str, graph: &Graph) -> Vec<Vec<Dependency>> {
+    let mut groups: Vec<Vec<Dependency>> = Vec::new();
+    for (called, port) in graph.dependencies(name) {
+        if graph.are_peers(name, called) {
+            continue;
+        }
+        let dependency = Dependency {
+            service: called.to_owned(),
+            port: port.unwrap_or(PORT_DEFAULT),
+        };
+        match groups
+            .iter()
+            .position(|group| graph.are_peers(&group[0].service, called))
+        {
+            Some(index) => groups[index].push(dependency),
+            None => groups.push(vec![dependency]),
+        }
     }
-    let published = spec.published_ports().map(|(_, target)| target);
-    let kept = spec.host_ports();
-    let target = published
-        .chain(spec.expose.iter().copied())
-        .find(|port| !kept.contains(port))?;
-    spec.ports.insert(
-        0,
-        Port {
-            host: free_port,
-            target,
-            mode: PortMode::Ingress,
-            ..Port::default()
-        },
-    );
-    Some(Entrance::Port)
+    groups
+}
+
+/// Replaces each of [`NODE_PORTS`] by a port that no service uses.
+fn avoid_node_ports(spec: &mut Spec, cluster: &Blueprint) {
+    let mut used = BTreeSet::new();
+    for service in &cluster.services {
+        used.extend(service.spec.ports.iter().map(|port| port.host));
+        used.extend(service.spec.routes.iter().map(|route| route.port()));
+    }
+    let free = (10_000..=u16::MAX).filter(|port| !used.contains(port));
+    for (taken, free) in NODE_PORTS.into_iter().zip(free) {
+        for port in &mut spec.ports {
+            if port.host == taken && port.mode != PortMode::Host {
+                (port.target, port.host) = (port.target(), free);
+            }
+        }
+        for route in spec.routes.iter_mut().filter(|route| route.port == taken) {
+            route.port = free;
+        }
+    }
+}
+
+fn public_destination(spec: &Spec) -> Option<Destination> {
+    if let Some(route) = spec.routes.first() {
+        return Some(Destination {
+            entrance: stacks::Entrance::Route,
+            host: route.host.replace('*', "any"),
+            port: route.port(),
+            prefix: route.path.clone(),
+            ..Destination::default()
+        });
+    }
+    let local = spec.loopback_ports();
+    let (port, _) = spec
+        .published_ports()
+        .find(|(port, _)| !local.contains(port))?;
+    Some(Destination {
+        host: spec.name.clone(),
+        port,
+        ..Destination::default()
+    })
 }
 
 fn reduced(topic: &Topic, managers: usize) -> Topic {

@@ -17,6 +17,26 @@ impl<T: Copy + Ord> Spread<T> {
     }
 }
 
+/// Downtimes agree if they differ by no more than this, or by a fifth.
+const TOLERANCE_MS: u64 = 1_000;
+
+/// Whether the last of these runs agrees with an earlier one, so that more would show little.
+pub fn have_converged(runs: &[&[Figures]]) -> bool {
+    runs.split_last().is_some_and(|(last, earlier)| {
+        earlier
+            .iter()
+            .any(|run| run.iter().zip(*last).all(|(a, b)| agree(a, b)))
+    })
+}
+
+fn agree(a: &Figures, b: &Figures) -> bool {
+    let are_close = match (a.downtime, b.downtime) {
+        (Downtime::Ms(a), Downtime::Ms(b)) => a.abs_diff(b) <= TOLERANCE_MS.max(a.max(b) / 5),
+        (a, b) => a == b,
+    };
+    are_close && a.facts.iter().any(keeps_failing) == b.facts.iter().any(keeps_failing)
+}
+
 /// The effects in these runs, which are by seed. None without runs.
 pub fn effects(
     stage: &Stage,
@@ -42,6 +62,9 @@ pub fn effects(
         effects.push(Effect {
             subject: watched.subject,
             downtime: Spread::of(all().map(|it| it.downtime))?,
+            unknown: Vec::from_iter(BTreeSet::from_iter(
+                all().flat_map(|run| run.unknown.clone()),
+            )),
             failed_calls: Spread::of(all().filter_map(|it| it.failed_calls)),
             after_repair_ms: Spread::of(all().filter_map(|it| it.after_repair_ms)),
             data_at_risk: Vec::from_iter(risks),
@@ -78,8 +101,8 @@ impl LimitResult {
         if let Some((name, rest)) = text.split_once('=') {
             time = rest;
             subjects.retain(|subject| subject.to_string() == name);
-            // A service `keys` has this limit together with the store.
-            if subjects == [Subject::Keys] {
+            // A service `keys` or `entrance` shares this limit.
+            if matches!(subjects[..], [Subject::Keys | Subject::Entrance]) {
                 subjects.extend(stage.service_name(name).map(Subject::Service));
             }
             if subjects.is_empty() {
@@ -105,6 +128,7 @@ impl LimitResult {
         let exceeds = |it: &Effect| {
             it.subject == self.subject
                 && (it.downtime.worst > Downtime::Ms(self.max_ms)
+                    || !it.unknown.is_empty()
                     || it.facts.iter().any(keeps_failing))
         };
         let counted = outages
@@ -114,5 +138,33 @@ impl LimitResult {
             .filter(|it| it.effects.iter().any(exceeds))
             .map(|it| it.outage.name.clone())
             .collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn runs_continue_until_one_repeats_an_earlier_one() {
+        let [short, long, similar, endless] = [
+            Downtime::Ms(0),
+            Downtime::Ms(8_000),
+            Downtime::Ms(9_500),
+            Downtime::UntilRepaired,
+        ]
+        .map(|downtime| {
+            [Figures {
+                downtime,
+                unknown: Vec::new(),
+                failed_calls: None,
+                after_repair_ms: None,
+                data_at_risk: Vec::new(),
+                facts: Vec::new(),
+            }]
+        });
+        assert!(!have_converged(&[&long]));
+        assert!(!have_converged(&[&long, &short, &endless]));
+        assert!(have_converged(&[&long, &short, &similar]));
     }
 }

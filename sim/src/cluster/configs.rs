@@ -18,13 +18,13 @@ pub(crate) fn founder(name: &String) -> MemberConfig {
 /// The managers with which the cluster begins, in the order of their ids.
 pub(crate) fn founder_names(plan: &Plan, prefix: &str) -> Vec<String> {
     match &plan.trial {
-        Some(trial) => trial.stage.manager_hosts(),
+        Some(trial) => trial.stage.manager_names(),
         None => Vec::from_iter((1..=plan.nodes).map(|number| format!("{prefix}{number}"))),
     }
 }
 
 pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
-    let machine = plan.trial.as_ref().and_then(|it| it.stage.machine_of(name));
+    let machine = plan.trial.as_ref().and_then(|it| it.stage.machine(name));
     Config {
         name: name.to_owned(),
         data_dir: format!("/simdisk/{name}/manager").into(),

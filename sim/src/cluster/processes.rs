@@ -248,7 +248,13 @@ impl Cluster {
                 self.with_process(name, |slot| slot.sigterm.notify_one());
             }
         }
-        let end = self.recorder.now() + GRACEFUL_STOP_MAX;
+        // In a rehearsal, the handover and the tasks take as long as on a real machine.
+        let slack = self
+            .plan
+            .trial
+            .as_ref()
+            .map(|trial| 2 * trial.stage.start_max());
+        let end = self.recorder.now() + GRACEFUL_STOP_MAX + slack.unwrap_or_default();
         while self.recorder.now() < end {
             if self.exit_reason(name).is_some() {
                 return self.recorder.sometimes("a clean shutdown completed");

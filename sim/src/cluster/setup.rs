@@ -53,6 +53,23 @@ async fn init_and_join(cluster: &Cluster, managers: &[String]) -> Result<(), Fai
         .hosts
         .with(&managers[0], |host| host.is_founder = true);
     let command = &JoinCommand::printed_in(&set_up(cluster, &managers[0], None).await?)?;
+    if let Some(trial) = &cluster.plan.trial {
+        // One by one, so that the machines have the same ids with each seed.
+        let workers = trial
+            .stage
+            .workers()
+            .filter(|machine| !machine.is_manager());
+        let workers = Vec::from_iter(workers.map(|machine| machine.name.clone()));
+        for name in [&managers[1..], &workers[..]].concat() {
+            cluster.create_machine(&name);
+            let command = JoinCommand {
+                worker_only: workers.contains(&name),
+                ..command.clone()
+            };
+            set_up(cluster, &name, Some(&command)).await?;
+        }
+        return Ok(());
+    }
     let join = |name: String| async move {
         cluster.create_machine(&name);
         set_up(cluster, &name, Some(command)).await
@@ -71,6 +88,7 @@ async fn init_and_join(cluster: &Cluster, managers: &[String]) -> Result<(), Fai
     Ok(())
 }
 
+#[derive(Clone)]
 pub(crate) struct JoinCommand {
     manager: String,
     invitation: String,
@@ -102,7 +120,7 @@ pub(crate) async fn set_up(
     let mut host = SimHost::new(cluster, name);
     host.boot();
     let number = name.trim_start_matches(|letter: char| !letter.is_ascii_digit());
-    let zone = workloads::targets::zone(number.parse().unwrap_or(1));
+    let zone = workloads::targets::zone(number.parse().unwrap_or(1_u32).max(1));
     let options = Machine {
         systemd: false,
         address: None,

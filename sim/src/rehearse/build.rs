@@ -1,12 +1,13 @@
-//! Gives the managers of a rehearsal their workers, volumes, services and topics.
+//! Creates the machines of a rehearsal, with their entrance, volumes, services and topics.
 //!
 //! Workers join and services are placed one by one, so that each seed has the same layout.
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, NodeKind, operator, setup};
+use crate::traffic::floating_ip;
 use crate::workers::{newest, send_command, wait_until, worker};
 use fleet::Command;
 use futures::future::join_all;
-use rehearsal::{Layout, OPEN_LABEL, Stage};
+use rehearsal::{Entrance, Layout, OPEN_LABEL, Stage};
 use scheduler::model::{Service, Status};
 use service::status::{Availability, Phase};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,11 +19,27 @@ const STEP_MAX: Duration = Duration::from_secs(60);
 const PLACE_TIME: Duration = Duration::from_millis(100);
 
 /// Fails with what keeps the cluster from working.
-pub(super) async fn build(cluster: &Cluster, stage: &Stage) -> Result<Layout, String> {
-    if crate::cluster::setup::form(cluster).await.is_err() {
-        return Err("the managers elect no leader".to_owned());
-    }
+pub(super) async fn build(
+    cluster: &Cluster,
+    stage: &Stage,
+    leader: &str,
+) -> Result<Layout, String> {
+    setup::form(cluster).await.map_err(|failure| failure.text)?;
     start_workers(cluster, stage).await?;
+    if cluster.leader().as_deref() != Some(leader) {
+        operator::run(cluster, &format!("cluster transfer {leader}")).await;
+        wait_until(cluster, STEP_MAX, || cluster.leader().is_some()).await;
+    }
+    if let Entrance::FloatingIp { holder } = &stage.entrance {
+        // A drained worker does not get the address.
+        for machine in stage.workers().filter(|machine| machine.name != *holder) {
+            set_availability(cluster, &machine.name, Availability::Drain).await;
+        }
+        floating_ip::add(cluster).await;
+    }
+    for machine in stage.workers() {
+        set_availability(cluster, &machine.name, machine.availability).await;
+    }
     for (name, machine) in &stage.blueprint.volumes {
         let (name, worker) = (name.clone(), Some(machine.clone()));
         send_command(
@@ -61,15 +78,18 @@ pub(super) fn is_changing(cluster: &Cluster, stage: &Stage) -> bool {
         })
 }
 
+/// Starts them unless `init` and `join` have, and waits until they are ready.
 async fn start_workers(cluster: &Cluster, stage: &Stage) -> Result<(), String> {
-    worker::create_token(cluster).await;
+    if !cluster.plan.machines {
+        worker::create_token(cluster).await;
+    }
     for machine in stage.workers() {
         let name = &machine.name;
-        let mut config = worker::config_of(cluster, name, machine.labels.clone());
-        config.listen = format!("{name}:{}", stage.worker_port);
-        config.machine.capacity = machine.capacity;
-        config.machine.platform.clone_from(&machine.platform);
-        worker::start(cluster, config);
+        if !cluster.plan.machines {
+            cluster.create_machine(name);
+            let config = worker::config_of(cluster, name, BTreeMap::new());
+            cluster.add_worker(name, config, cluster.plan.knobs.clone());
+        }
         let is_ready = || {
             newest(cluster)
                 .fleet
@@ -78,24 +98,21 @@ async fn start_workers(cluster: &Cluster, stage: &Stage) -> Result<(), String> {
         };
         if !wait_until(cluster, STEP_MAX, is_ready).await {
             let why = cluster
-                .exit_reason(name)
+                .exit_reason(&NodeKind::Worker.on(name))
                 .unwrap_or_else(|| "check its name and its labels".to_owned());
             return Err(format!("the worker of {name} cannot join: {why}"));
         }
-        if machine.availability != Availability::Active {
-            let availability = Some(machine.availability);
-            send_command(
-                cluster,
-                Command::WorkerSet {
-                    name: name.clone(),
-                    availability,
-                    labels: BTreeMap::new(),
-                },
-            )
-            .await;
-        }
     }
     Ok(())
+}
+
+async fn set_availability(cluster: &Cluster, machine: &str, availability: Availability) {
+    let command = Command::WorkerSet {
+        name: machine.to_owned(),
+        availability: Some(availability),
+        labels: BTreeMap::new(),
+    };
+    send_command(cluster, command).await;
 }
 
 /// Services whose tasks have given machines begin without tasks, and grow machine by machine.
@@ -176,7 +193,7 @@ async fn create_topics(cluster: &Cluster, stage: &Stage) -> Result<(), String> {
     if stage.topics.is_empty() {
         return Ok(());
     }
-    let hosts = stage.manager_hosts();
+    let hosts = stage.manager_names();
     let is_settled = || {
         let state = newest(cluster);
         let mut partitions = state.streams.partitions.values();
@@ -205,10 +222,9 @@ async fn create_topics(cluster: &Cluster, stage: &Stage) -> Result<(), String> {
         .await?;
         if !topic.placement.is_empty() {
             let id = |machine: &String| {
-                stage
-                    .hosts([machine])
+                hosts
                     .iter()
-                    .find_map(|host| hosts.iter().position(|other| other == host))
+                    .position(|other| other == machine)
                     .map(|place| base::types::NodeId(place as u64 + 1))
             };
             let ids = topic
@@ -253,7 +269,7 @@ fn set_distances(cluster: &Cluster, stage: &Stage) {
         cluster.all_names(),
         Duration::from_millis(round_trip_ms) / 2,
     );
-    let zone = |host: &str| stage.machine_of(host).and_then(|it| it.zone());
+    let zone = |host: &str| stage.machine(host).and_then(|it| it.zone());
     for from in &hosts {
         for to in hosts.iter().filter(|to| zone(to) != zone(from)) {
             cluster

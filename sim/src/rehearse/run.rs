@@ -10,6 +10,7 @@ use crate::run::report::Report;
 use crate::trace::Level;
 use crate::trace::timeline::FaultKind;
 use crate::traffic::caller;
+use crate::workers::machine::Machine;
 use crate::workers::{self, newest, send_command};
 use futures::future::join_all;
 use madsim::time::sleep;
@@ -27,7 +28,7 @@ const QUIET_TIME: Duration = Duration::from_secs(6);
 /// The same while something is out of service. It covers the pauses between retries.
 const QUIET_TIME_IF_DOWN: Duration = Duration::from_secs(15);
 /// So long, everything must have been in service after the repair.
-const BACK_TIME: Duration = Duration::from_secs(3);
+const BACK_TIME: Duration = Duration::from_secs(5);
 
 pub(crate) async fn simulate(cluster: &Cluster, trial: &Trial, report: &mut Report) {
     match run(cluster, trial, report).await {
@@ -38,9 +39,9 @@ pub(crate) async fn simulate(cluster: &Cluster, trial: &Trial, report: &mut Repo
 
 async fn run(cluster: &Cluster, trial: &Trial, report: &mut Report) -> Result<RunResult, String> {
     let (stage, outage, recorder) = (&*trial.stage, &trial.outage, &cluster.recorder);
-    let layout = build(cluster, stage).await?;
+    let layout = build(cluster, stage, &outage.leader(stage, cluster.plan.seed)).await?;
     sleep(POLL_INTERVAL).await; // Proxies learn of the last task.
-    let users = Users::start(cluster, stage, &layout);
+    let users = Users::start(cluster, &trial.stage, &layout);
     if outage.faults.is_empty() {
         sleep(QUIET_TIME).await;
         users.stop().await;
@@ -55,28 +56,35 @@ async fn run(cluster: &Cluster, trial: &Trial, report: &mut Report) -> Result<Ru
             figures: Vec::new(),
         });
     }
-    // The fault comes at any moment between two heartbeats.
+    // The pools fill, and the fault comes at any moment between two heartbeats.
     let mut rng = cluster.world.stream("rehearsal");
-    sleep(Duration::from_millis(rng.random_range(1_000..3_000))).await;
-    let leader = cluster.leader().and_then(|host| stage.machine_of(&host));
-    let leader = leader.ok_or("the managers keep no leader")?;
+    sleep(Duration::from_millis(rng.random_range(2_000..4_000))).await;
+    let leader = cluster.leader().ok_or("the managers keep no leader")?;
     let mut run = Run {
         cluster,
         stage,
         layout: &layout,
-        damage: Damage::of(outage, stage, &leader.name),
+        damage: Damage::of(outage, stage, &leader),
         fault: recorder.now(),
         repair: Duration::MAX,
         capacities: Vec::new(),
+        has_fixed_length: stage.fixed_length(&outage.faults).is_some(),
     };
     recorder.log("storm", Level::Story, format!("— {}.", outage.title));
-    users.avoid(&run.damage);
+    for machine in stage
+        .workers()
+        .filter(|machine| run.damage.is_away(&machine.name))
+    {
+        users.avoid(&machine.name, run.damage.rebooting.contains(&machine.name));
+    }
+    users.set_isolated(run.damage.islands.concat());
     run.inject(CrashMode::ALL[rng.random_range(0..CrashMode::ALL.len())])
         .await;
     run.hold(stage.hold(&outage.faults)).await;
     let state = newest(cluster);
     run.repair = recorder.now();
     if run.damage.lost.len() < outage.faults.len() {
+        users.set_isolated(Vec::new());
         run.undo().await;
         run.await_service().await;
     }
@@ -113,6 +121,7 @@ struct Run<'a> {
     repair: Duration,
     /// The hosts with a full disk, and its size before.
     capacities: Vec<(String, u64)>,
+    has_fixed_length: bool,
 }
 
 impl Run<'_> {
@@ -127,31 +136,45 @@ impl Run<'_> {
             cluster.world.network.block(b, a);
         };
         for island in &damage.islands {
-            let inside = stage.hosts(island);
             let all = cluster
                 .all_names()
                 .into_iter()
                 .chain([caller::HOST.to_owned()]);
-            for other in all.filter(|host| !inside.contains(host)) {
-                inside.iter().for_each(|host| cut(host, &other));
+            for other in all.filter(|host| !island.contains(host)) {
+                island.iter().for_each(|host| cut(host, &other));
             }
         }
         for (a, b) in &damage.links {
-            for other in stage.hosts([b]) {
-                stage.hosts([a]).iter().for_each(|host| cut(host, &other));
-            }
+            cut(a, b);
         }
-        for host in stage.hosts(&damage.full) {
-            let (disk, capacity) = (disk(&host), disk(&host).capacity());
-            disk.set_capacity(capacity - disk.free_bytes());
-            self.capacities.push((host, capacity));
+        for host in &damage.frozen {
+            cluster.pause(host);
         }
-        let off = stage.hosts(&damage.off);
-        join_all(
-            off.iter()
-                .map(|host| cluster.end_process(host, Crash::PowerLoss, mode)),
-        )
-        .await;
+        for host in &damage.full {
+            self.capacities.push((host.clone(), disk(host).capacity()));
+        }
+        self.fill_disks();
+        join_all(damage.off.iter().map(|host| self.power_off(host, mode))).await;
+    }
+
+    async fn power_off(&self, host: &str, mode: CrashMode) {
+        let cluster = self.cluster;
+        if !self.damage.rebooting.contains(host) {
+            return cluster.end_process(host, Crash::PowerLoss, mode).await;
+        }
+        let machine = cluster.machine(host);
+        machine.iter().for_each(Machine::begin_shutdown);
+        cluster.end_process(host, Crash::Stop, mode).await;
+        cluster.world.network.host_power_loss(host);
+        machine.iter().for_each(Machine::power_lost);
+    }
+
+    /// Whatever has filled a disk also takes the space that becomes free.
+    fn fill_disks(&self) {
+        for host in &self.damage.full {
+            let disk = disk(host);
+            disk.set_capacity(disk.capacity() - disk.free_bytes());
+        }
     }
 
     async fn deploy(&self, spec: service::Spec) {
@@ -166,9 +189,11 @@ impl Run<'_> {
     }
 
     async fn hold(&self, (least, most): (Duration, Duration)) {
-        let mut changed = self.fault + least;
+        let began = self.cluster.recorder.now();
+        let mut changed = began + least;
         loop {
             let now = self.tick().await;
+            self.fill_disks();
             if now > changed
                 && self.cluster.leader().is_some()
                 && is_changing(self.cluster, self.stage)
@@ -176,7 +201,7 @@ impl Run<'_> {
                 changed = now;
             }
             let quiet = now.saturating_sub(changed);
-            if now >= self.fault + most
+            if now >= began + most
                 || quiet >= QUIET_TIME_IF_DOWN
                 || quiet >= QUIET_TIME && self.is_all_up()
             {
@@ -206,8 +231,11 @@ impl Run<'_> {
             recorder.add_fault(host, FaultKind::Disk, period, "disk full");
             disk(host).set_capacity(*capacity);
         }
-        for host in stage.hosts(damage.off.difference(&damage.lost)) {
-            cluster.start_process(&host);
+        for host in &damage.frozen {
+            cluster.resume(host);
+        }
+        for host in damage.off.difference(&damage.lost) {
+            cluster.start_process(host);
         }
         for service in damage.rollouts.iter().filter_map(|it| stage.service(it)) {
             if workers::wait_until(cluster, QUIET_TIME_IF_DOWN, || cluster.leader().is_some()).await
@@ -248,6 +276,7 @@ impl Run<'_> {
             processes: self.cluster.process_log.runs(),
             fault: self.fault,
             repair: self.repair,
+            has_fixed_length: self.has_fixed_length,
             end,
         }
     }

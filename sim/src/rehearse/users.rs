@@ -2,18 +2,25 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::operator::NoJournal;
-use crate::traffic::caller::{self, HOST};
+use crate::traffic::caller::HOST;
+use crate::traffic::{Application, Order, floating_ip};
 use base::sync::lock;
 use madsim::task::{JoinHandle, spawn};
-use madsim::time::sleep;
-use rehearsal::{CALL_INTERVAL, CALL_TIMEOUT, Damage, KEYS_CALLER, Layout, Partition, Stage};
+use madsim::time::{sleep, timeout};
+use proxy::table::DOMAIN;
+use rehearsal::{
+    CALL_INTERVAL, CALL_TIMEOUT, ENTRANCE_CALLER, Entrance, KEYS_CALLER, Layout, Partition, Stage,
+    Subject,
+};
 use rt::{Env, TaskGroup};
-use scenarios::{Caller, failure};
-use std::collections::BTreeSet;
+use scenarios::failure;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use workloads::calls::Call;
+use workloads::stacks::{self, Destination};
 use workloads::streams::fetch::Fetcher;
 use workloads::streams::history::{StreamRecorder, TopicPartition};
 use workloads::streams::producer::Producer;
@@ -21,13 +28,17 @@ use workloads::streams::{self, finish};
 
 /// How long a producer waits for a broker, before it asks another one for the leader.
 const BROKER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Nothing listens here. A refusal shows that a machine is up, whatever its services do.
+const CLOSED_PORT: u16 = 9;
 
 pub(super) struct Users {
     cluster: Cluster,
     env: Env,
     tasks: TaskGroup,
-    /// The workers to which a load balancer sends calls.
-    entrances: Mutex<Vec<String>>,
+    stage: Arc<Stage>,
+    /// The machines that have failed, each with the time from which on clients avoid it.
+    avoided: Mutex<BTreeMap<String, Duration>>,
+    isolated: Mutex<Vec<String>>,
     acknowledged_keys: Mutex<Vec<String>>,
     records: StreamRecorder,
     is_done: AtomicBool,
@@ -35,32 +46,28 @@ pub(super) struct Users {
 }
 
 impl Users {
-    pub(super) fn start(cluster: &Cluster, stage: &Stage, layout: &Layout) -> Arc<Users> {
+    pub(super) fn start(cluster: &Cluster, stage: &Arc<Stage>, layout: &Layout) -> Arc<Users> {
         let recorder = cluster.recorder.clone();
         let users = Arc::new(Users {
             cluster: cluster.clone(),
             env: cluster.world.env(HOST, NoJournal),
             tasks: TaskGroup::default(),
-            entrances: Mutex::new(cluster.worker_names()),
+            stage: Arc::clone(stage),
+            avoided: Mutex::default(),
+            isolated: Mutex::default(),
             acknowledged_keys: Mutex::default(),
             records: StreamRecorder::new(move || recorder.now()),
             is_done: AtomicBool::new(false),
             loops: Mutex::default(),
         });
-        let mut loops = vec![spawn(Arc::clone(&users).write_keys())];
-        for service in &stage.services {
-            let timeout_ms = CALL_TIMEOUT.as_millis() as u64;
-            let caller = service.entrance.map(|through| Caller {
-                through,
-                timeout_ms,
-                ..Caller::default()
-            });
-            if let Some(client) =
-                caller.and_then(|it| caller::Client::of(cluster, &it, service.spec.clone()))
-            {
-                loops.push(spawn(
-                    Arc::clone(&users).call_service(service.spec.name.clone(), client),
-                ));
+        let mut loops = Vec::new();
+        for watched in stage.subjects() {
+            let users = Arc::clone(&users);
+            match watched.subject {
+                Subject::Service(name) => loops.push(spawn(users.call_service(name))),
+                Subject::Entrance => loops.push(spawn(users.probe_entrance())),
+                Subject::Keys => loops.push(spawn(users.write_keys())),
+                Subject::Topic(_) => {}
             }
         }
         for (number, partition) in (1..).zip(layout.probed()) {
@@ -70,12 +77,19 @@ impl Users {
         users
     }
 
-    /// The load balancer leaves out the machines that it cannot reach, unless there is no other.
-    pub(super) fn avoid(&self, damage: &Damage) {
-        let mut entrances = lock(&self.entrances);
-        if entrances.iter().any(|name| !damage.is_away(name)) {
-            entrances.retain(|name| !damage.is_away(name));
-        }
+    /// A machine fails, or begins to shut down. The cluster lets a load balancer see a planned
+    /// shutdown in time.
+    pub(super) fn avoid(&self, machine: &str, is_planned: bool) {
+        let delay = match self.stage.entrance {
+            Entrance::LoadBalancer { detection } if !is_planned => detection,
+            _ => Duration::ZERO,
+        };
+        lock(&self.avoided).insert(machine.to_owned(), self.cluster.recorder.now() + delay);
+    }
+
+    /// Tasks on these machines are of no use to anybody, even if they still run.
+    pub(super) fn set_isolated(&self, machines: Vec<String>) {
+        *lock(&self.isolated) = machines;
     }
 
     /// Waits for the last calls.
@@ -148,7 +162,10 @@ impl Users {
                 self.cluster.recorder.now(),
             );
             let call = call(Arc::clone(self), calls.len());
-            calls.push(spawn(async move { users.record(&name, began, call.await) }));
+            calls.push(spawn(async move {
+                let is_answered = timeout(CALL_TIMEOUT, call).await.unwrap_or(false);
+                users.record(&name, began, is_answered);
+            }));
             sleep(CALL_INTERVAL).await;
         }
         for call in calls {
@@ -156,23 +173,86 @@ impl Users {
         }
     }
 
-    async fn call_service(self: Arc<Self>, name: String, client: caller::Client) {
-        let client = Arc::new(client);
+    /// Calls a public service from outside, and any other one by its name.
+    async fn call_service(self: Arc<Self>, name: String) {
+        let service = self.stage.service(&name).expect("it is a subject");
+        let to = service
+            .public
+            .clone()
+            .unwrap_or_else(|| by_name(&name, service.port));
+        let order = request(&self.stage, &name, to, &mut BTreeSet::new());
         let call = |users: Arc<Self>, turn: usize| {
-            let entrances = lock(&users.entrances);
-            let (client, worker) = (
-                Arc::clone(&client),
-                entrances[turn % entrances.len()].clone(),
-            );
-            async move { client.try_once(&worker, None).await.is_ok() }
+            let (order, name) = (Arc::clone(&order), name.clone());
+            async move {
+                if order.to.entrance != stacks::Entrance::Name {
+                    let host = users.entrance(turn);
+                    return users
+                        .cluster
+                        .traffic
+                        .call_once(&users.env.net, &host, order)
+                        .await;
+                }
+                match users.source(&name, turn) {
+                    Some(container) => container.call(order).await,
+                    None => false,
+                }
+            }
         };
         self.repeat(&name, call).await;
+    }
+
+    /// The host to which an outside client connects.
+    fn entrance(&self, turn: usize) -> String {
+        let turn = match self.stage.entrance {
+            Entrance::FloatingIp { .. } => return floating_ip::ADDRESS.to_owned(),
+            Entrance::LoadBalancer { .. } => turn,
+            Entrance::Machine(_) => 0,
+        };
+        let (avoided, now) = (lock(&self.avoided), self.cluster.recorder.now());
+        let is_used = |name: &String| avoided.get(name).is_none_or(|from| now < *from);
+        let workers = self.stage.blueprint.active_workers();
+        let mut names = Vec::from_iter(workers.map(|worker| worker.name.clone()));
+        if names.iter().any(is_used) {
+            names.retain(is_used);
+        }
+        names.swap_remove(turn % names.len())
+    }
+
+    /// The container from which an internal service is called: one of its callers, so that the
+    /// request crosses the same links as theirs, or else one of its own.
+    fn source(&self, service: &str, turn: usize) -> Option<Arc<Application>> {
+        let (servers, isolated) = (self.cluster.traffic.servers(), lock(&self.isolated));
+        [self.stage.callers(service), vec![service]]
+            .into_iter()
+            .find_map(|names| {
+                let all = servers
+                    .iter()
+                    .filter_map(|server| server.application.as_ref());
+                let fitting = Vec::from_iter(all.filter(|container| {
+                    let own = &container.assignment.spec.name;
+                    names.contains(&own.as_str()) && !isolated.contains(&container.host)
+                }));
+                turn.checked_rem(fitting.len())
+                    .map(|index| Arc::clone(fitting[index]))
+            })
+    }
+
+    async fn probe_entrance(self: Arc<Self>) {
+        let address = format!("{}:{CLOSED_PORT}", self.entrance(0));
+        let call = |users: Arc<Self>, _: usize| {
+            let address = address.clone();
+            async move {
+                let error = users.env.net.connect(&address).await.err();
+                error.is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused)
+            }
+        };
+        self.repeat(ENTRANCE_CALLER, call).await;
     }
 
     async fn write_keys(self: Arc<Self>) {
         let options = client::Options {
             timeout: CALL_TIMEOUT,
-            ..client::Options::default()
+            ..self.cluster.access.client_options()
         };
         let endpoints = crate::run::endpoints(&self.cluster.manager_names());
         let client = Arc::new(client::Client::with_options(
@@ -230,6 +310,44 @@ impl Users {
             }
             sleep((began + CALL_INTERVAL).saturating_sub(recorder.now())).await;
         }
+    }
+}
+
+/// A request to `service` that follows each dependency once. A service that is `visited` again
+/// responds without further calls, which ends cycles.
+fn request(
+    stage: &Stage,
+    service: &str,
+    to: Destination,
+    visited: &mut BTreeSet<String>,
+) -> Arc<Order> {
+    let mut needs = Vec::new();
+    if visited.insert(service.to_owned())
+        && let Some(service) = stage.service(service)
+    {
+        for group in &service.needs {
+            needs.push(Vec::from_iter(group.iter().map(|called| {
+                let to = by_name(&called.service, called.port);
+                request(stage, &called.service, to, visited)
+            })));
+        }
+    }
+    Arc::new(Order {
+        to,
+        method: "POST",
+        is_post: true,
+        needs,
+        ..Order::default()
+    })
+}
+
+fn by_name(service: &str, port: u16) -> Destination {
+    Destination {
+        entrance: stacks::Entrance::Name,
+        host: format!("{service}{DOMAIN}"),
+        port,
+        targets: Some(vec![(service.to_owned(), port)]),
+        ..Destination::default()
     }
 }
 

@@ -34,6 +34,8 @@ pub(crate) struct Order {
     pub(crate) needs_upstreams: bool,
     /// The request that the task sends before it responds.
     pub(crate) next: Option<Arc<Order>>,
+    /// The same in a rehearsal, all at once. One request of each group must succeed.
+    pub(crate) needs: Vec<Vec<Arc<Order>>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -9,8 +9,10 @@
 //! them; `programs`, what runs on a machine beside its worker, with `task`, `proxy_process` and
 //! `bridge`; [`authority`] and [`networks`], which check the tables of proxies; [`bugs`]. This file
 //! has what they share, the steps of scenarios, and the checks. `alone` needs no cluster.
+//! `application` is what the tasks of a rehearsal do.
 
 pub(crate) mod alone;
+mod application;
 pub mod authority;
 pub(crate) mod balancer;
 mod bridge;
@@ -27,6 +29,7 @@ mod programs;
 mod proxy_process;
 mod task;
 
+pub(crate) use application::Application;
 pub use caller::{check_reachable, start_callers};
 pub(crate) use exchange::{Order, Shape, payload};
 pub(crate) use pool::Pool;

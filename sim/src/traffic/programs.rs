@@ -5,7 +5,7 @@ use super::bridge::Bridge;
 use super::bugs::TrafficBug;
 use super::proxy_process::ProxyProcess;
 use super::task::{Program, Server};
-use super::{Pool, Traffic, lock};
+use super::{Application, Pool, Traffic, lock};
 use crate::cluster::Cluster;
 use crate::env::world::SimWorld;
 use madsim::runtime::NodeHandle;
@@ -23,6 +23,7 @@ pub struct Programs {
     node: Arc<NodeHandle>,
     bug: Option<TrafficBug>,
     pub(super) bridge: Bridge,
+    is_rehearsal: bool,
 }
 
 impl Programs {
@@ -38,6 +39,7 @@ impl Programs {
             world: cluster.world.clone(),
             traffic: cluster.traffic.clone(),
             node: Arc::clone(node),
+            is_rehearsal: plan.trial.is_some(),
             bug: TrafficBug::of(&cluster.plan),
             bridge: Bridge::new(
                 host,
@@ -85,6 +87,15 @@ impl Programs {
             rng: Mutex::new(self.world.stream(&stream)),
             threads: Semaphore::new(program.behaviour.capacity.unwrap_or(u16::MAX).into()),
             pool: Pool::default(),
+            application: self.is_rehearsal.then(|| {
+                Arc::new(Application {
+                    host: self.host.clone(),
+                    assignment: own.clone(),
+                    bridge: self.bridge.clone(),
+                    traffic: self.traffic.clone(),
+                    pools: Mutex::default(),
+                })
+            }),
             program,
         });
         state.servers.insert(process, Arc::clone(&server));

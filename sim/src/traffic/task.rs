@@ -7,7 +7,7 @@
 use super::bridge::Bridge;
 use super::exchange::{Link, Order, Shape, payload};
 use super::http::{Connection, Head, invalid};
-use super::{Pool, Traffic, http2, lock};
+use super::{Application, Pool, Traffic, http2, lock};
 use crate::workers::volume_data::{Location, VolumeData};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -45,6 +45,8 @@ pub(crate) struct Program {
 pub(crate) struct Server {
     pub(crate) program: Program,
     pub(crate) pool: Pool,
+    /// Only in a rehearsal.
+    pub(crate) application: Option<Arc<Application>>,
     pub(super) traffic: Traffic,
     pub(super) bridge: Bridge,
     pub(super) clock: Clock,
@@ -104,6 +106,10 @@ impl Server {
     }
 
     async fn listen_in_container(&self, address: Ipv4Addr) {
+        if self.application.is_some() {
+            // Its port opens only when it has started.
+            madsim::time::sleep(self.program.behaviour.healthy_from).await;
+        }
         let mut queue = self.bridge.attach(self.program.assignment.task, address);
         let mut connections = FuturesUnordered::new();
         loop {
@@ -154,8 +160,11 @@ impl Server {
         let serving = async {
             match target {
                 None => self.bridge.serve_tunnel(stream, &peer).await,
-                // The processes of a rehearsal may have any port.
-                Some(HTTP2_TARGET) if self.program.assignment.container.is_some() => {
+                // The containers of a rehearsal may have any port.
+                Some(HTTP2_TARGET)
+                    if self.program.assignment.container.is_some()
+                        && self.application.is_none() =>
+                {
                     self.serve_http2(stream).await
                 }
                 Some(port) => self.serve_http1(port, Connection::new(stream), &peer).await,
@@ -289,6 +298,10 @@ impl Server {
 
     /// The status of the response. None: the connection is closed without one.
     async fn work(&self, order: &Order, body: Vec<u8>) -> Option<u16> {
+        if let Some(application) = &self.application {
+            let is_done = Box::pin(application.handle(order)).await;
+            return Some(if is_done { 200 } else { 500 });
+        }
         let (program, recorder) = (&self.program, &self.traffic.recorder);
         let own = &program.assignment;
         let fault = self.traffic.fault_of(&own.spec.name, own.task);

@@ -29,6 +29,9 @@ use workloads::stacks::{EDIT_LABEL, is_own};
 /// The file that each write changes in place. Snapshots copy one of this size in two passes.
 const TABLE_BYTES: usize = 9 << 10;
 
+/// What a rehearsed task appends for each request.
+const RECORD_BYTES: usize = 1 << 10;
+
 /// Where a copy of a volume is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Location {
@@ -185,6 +188,29 @@ pub(crate) fn check_deleted(host: &str, state: &ClusterState) -> Result<(), Fail
         }
     }
     Ok(())
+}
+
+/// Syncs a record to each writable volume of a rehearsed task. It has no model.
+pub(crate) fn append(host: &str, assignment: &Assignment) -> io::Result<()> {
+    let worker = format!("/simdisk/{host}/worker");
+    let mut writable = assignment
+        .spec
+        .volumes
+        .iter()
+        .filter(|mount| !mount.read_only);
+    let result = writable.try_for_each(|mount| {
+        let dir = assignment.volume_dir(&mount.volume);
+        let path = format!("{worker}/volumes/{dir}/{FILES}/log");
+        let open = || File::options().append(true).create(true).open(&path);
+        let mut file = open().or_else(|_| {
+            make(worker.as_ref(), assignment).map_err(|error| io::Error::other(error.message))?;
+            open()
+        })?;
+        file.write_all(&[1; RECORD_BYTES])?;
+        file.sync_data()
+    });
+    simdisk::clear_debt();
+    result
 }
 
 fn write_durably(path: &Path, contents: &[u8]) -> io::Result<()> {

@@ -19,6 +19,7 @@ use host::Ended;
 use rt::Net;
 use scenarios::{Action, Crash};
 use service::spec::Amounts;
+use service::status::HANDOVER_MS_MAX;
 use simdisk::CrashMode;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -154,6 +155,17 @@ pub(crate) fn config_of(
 
 /// Adds what the binary finds out about its machine.
 pub(crate) fn with_hardware(cluster: &Cluster, configured: MachineInfo) -> MachineInfo {
+    if let Some(trial) = &cluster.plan.trial
+        && let Some(machine) = trial.stage.machine(&configured.name)
+    {
+        return MachineInfo {
+            platform: machine.platform.clone(),
+            containers: true,
+            capacity: machine.capacity,
+            labels: machine.labels.clone(),
+            ..configured
+        };
+    }
     MachineInfo {
         platform: "linux/amd64".to_owned(),
         containers: cluster.plan.generated.services.is_some()
@@ -262,8 +274,14 @@ impl WorkerProcess {
         }
         let signalled = self.cluster.recorder.now();
         if self.machine.is_shutting_down() {
-            running.hand_over(HANDOVER_MAX).await;
-            running.stop_with_tasks(SHUTDOWN_GRACE_MAX).await;
+            // A rehearsal has the limits of the binary.
+            let (handover_max, grace_max) = if self.cluster.plan.trial.is_some() {
+                (Duration::from_millis(HANDOVER_MS_MAX), Duration::MAX)
+            } else {
+                (HANDOVER_MAX, SHUTDOWN_GRACE_MAX)
+            };
+            running.hand_over(handover_max).await;
+            running.stop_with_tasks(grace_max).await;
             let probe = "a worker stopped with its tasks";
             self.cluster.recorder.sometimes(probe);
         } else {

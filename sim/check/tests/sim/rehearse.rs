@@ -13,7 +13,7 @@ fn stage(mut blueprint: Blueprint) -> Arc<Stage> {
     Arc::new(Stage::new(blueprint).unwrap())
 }
 
-fn example(file: &str) -> Arc<Stage> {
+fn example(file: &str, floating_ip: bool) -> Arc<Stage> {
     let path = |file| {
         format!(
             "{}/../../src-bin/example/{file}",
@@ -23,18 +23,24 @@ fn example(file: &str) -> Arc<Stage> {
     let input = Input {
         files: vec![path(file)],
         machines: Some(path("machines.toml")),
+        floating_ip,
         ..Input::default()
     };
     stage(input.load(&Disk, Default::default()).unwrap())
 }
 
-/// One run of each outage, with a limit of 5 s for everything.
-fn run(stage: &Arc<Stage>, outages: &[&str]) -> Rehearsal {
+fn described(export: &str) -> Arc<Stage> {
+    stage(Blueprint::parse(export).unwrap())
+}
+
+/// One run of each outage.
+fn run(stage: &Arc<Stage>, outages: &[&str], limits: &[&str]) -> Rehearsal {
     let options = Options {
         outage: outages.iter().map(ToString::to_string).collect(),
         seeds: Some(1),
-        max_outage: vec!["5s".to_owned()],
+        max_outage: limits.iter().map(ToString::to_string).collect(),
         jobs: 1,
+        ..Options::default()
     };
     let result = rehearse(stage, &options, "storm rehearse").unwrap();
     for outage in &result.outages {
@@ -62,26 +68,23 @@ fn effect<'a>(result: &'a Rehearsal, outage: usize, subject: &str) -> &'a Effect
 }
 
 fn both_weak_points_of_the_example_are_found_and_replayed() {
-    let stage = example("compose.yaml");
-    let result = run(&stage, &["machine"]);
-    assert_eq!(
-        exceeded(&result),
-        ["shop-checkout machine:w1", "shop-search machine:w3"]
-    );
-    let search = effect(&result, 2, "shop-search");
-    assert_eq!(search.downtime.worst, Downtime::UntilRepaired);
-    assert!(search.after_repair_ms.is_some());
-    assert!(
-        search
-            .facts
-            .iter()
-            .any(|it| matches!(it, Fact::Pending { tasks: 2, .. }))
-    );
+    let stage = example("compose.yaml", false);
+    let result = run(&stage, &["machine:w1", "machine:w3"], &["5s"]);
+    let labels = Vec::from_iter(result.subjects.iter().map(|watched| &*watched.label));
+    assert_eq!((labels[0], &labels[3..]), ("web", &["entrance"][..]));
+    for (outage, cause) in ["shop-db", "shop-search"].into_iter().enumerate() {
+        let (web, service) = (effect(&result, outage, "shop-web"), cause.to_owned());
+        assert_eq!(web.downtime.worst, Downtime::UntilRepaired);
+        assert!(web.after_repair_ms.is_some());
+        assert!(web.facts.contains(&Fact::Needs { service }), "{web:?}");
+    }
+    // The lost entrance does not hide that this service survives.
+    let entrance = effect(&result, 0, "entrance");
+    assert_eq!(entrance.downtime.worst, Downtime::UntilRepaired);
+    assert!(effect(&result, 0, "shop-search").downtime.worst < Downtime::Ms(5_000));
 
-    let checkout = effect(&result, 0, "shop-checkout");
-    assert!(checkout.downtime.worst < Downtime::Ms(20_000));
     assert_eq!(
-        checkout.replay,
+        entrance.replay,
         "storm rehearse --outage machine:w1 --replay 1"
     );
     let first = &result.outages[0];
@@ -98,34 +101,56 @@ fn both_weak_points_of_the_example_are_found_and_replayed() {
     }
 }
 
-fn named_limit_replaces_the_general_one_but_allows_no_lasting_failures() {
-    let options = Options {
-        outage: vec!["machine:w1".to_owned(), "link:w1,w2".to_owned()],
-        seeds: Some(1),
-        max_outage: vec!["checkout=60s".to_owned(), "5s".to_owned()],
-        jobs: 1,
-    };
-    let result = rehearse(&example("compose.yaml"), &options, "").unwrap();
-    assert_eq!(exceeded(&result), ["shop-checkout link:w1,w2"]);
-}
-
-fn mended_example_keeps_its_limits() {
-    let result = run(&example("mended.yaml"), &["machine"]);
+fn mended_example_survives_without_the_machine_of_search() {
+    let result = run(&example("mended.yaml", true), &["machine:w3"], &["10s"]);
     assert_eq!(exceeded(&result), [] as [&str; 0]);
 }
 
+/// The database declares no port, and calls its caller.
+const CYCLE: &str = "machine = [{ name = 'm', count = 3 }]
+    settings = { floating_ip = 'm2' }
+    volumes = { data = 'm3' }
+    service = [
+        { name = 'web', tasks = ['m1'], ports = [{ host = 8001 }], needs = ['db'] },
+        { name = 'db', volumes = [{ volume = 'data', target = '/data' }], needs = ['web'] },
+    ]";
+
+fn requests_cross_the_entrance_the_links_and_the_disks() {
+    let outages = ["freeze:m2", "link:m1,m3", "full-disk:m3", "reboot:m3"];
+    let result = run(&described(CYCLE), &outages, &["web=15s", "1h"]);
+    let expected = ["db full-disk:m3", "web full-disk:m3", "web reboot:m3"];
+    assert_eq!(exceeded(&result), expected);
+    for outage in 0..2 {
+        assert!(effect(&result, outage, "web").downtime.worst > Downtime::Ms(0));
+    }
+}
+
+fn unknown_spreads_to_callers_and_meets_no_limit() {
+    let mut cluster = Blueprint::parse(CYCLE).unwrap();
+    cluster.services[1].unread_image = Some("offline".to_owned());
+    let stage = stage(cluster);
+    let result = run(&stage, &["link:m2,m3"], &["web=1h"]);
+    assert_eq!(exceeded(&result), ["web link:m2,m3"]);
+    let text = rehearsal::page::summary(&stage.blueprint, &result);
+    assert!(text.contains("its downtime is unknown"), "{text}");
+}
+
+/// A machine that is only a manager also takes the set-up without `init`.
 fn tasks_volumes_and_partitions_are_where_the_export_has_them() {
-    let export = "machine = [{ name = 'm', count = 3 }]
+    let export = "machine = [
+            { name = 'm1', role = 'manager' },
+            { name = 'm2', role = 'both' },
+            { name = 'm3', role = 'both' },
+        ]
         volumes = { data = 'm3' }
         topic = [{ name = 'logs', partitions = 1, replicas = 1, placement = [['m3']] }]
         service = [
             { name = 'web', replicas = 2, tasks = ['m2', 'm2'], expose = [80], needs = ['db'] },
             { name = 'db', volumes = [{ volume = 'data', target = '/data' }] },
         ]";
-    let result = run(
-        &stage(Blueprint::parse(export).unwrap()),
-        &["lost-disk:m3", "cut:m2", "rollout:web"],
-    );
+    let mut stage = described(export);
+    Arc::make_mut(&mut stage).has_keys = true;
+    let result = run(&stage, &["lost-disk:m3", "cut:m2", "rollout:web"], &["4s"]);
     let expected = [
         "web lost-disk:m3",
         "web cut:m2",
@@ -143,8 +168,7 @@ fn tasks_volumes_and_partitions_are_where_the_export_has_them() {
 fn service_that_fits_nowhere_is_explained() {
     let export = "machine = [{ name = 'm', cpus = 1 }]
         service = [{ name = 'big', resources.reservations.cpu_milli = 2000 }]";
-    let stage = stage(Blueprint::parse(export).unwrap());
-    let error = rehearse(&stage, &Options::default(), "").unwrap_err();
+    let error = rehearse(&described(export), &Options::default(), "").unwrap_err();
     assert!(
         error.contains("big has no place") && error.contains("CPU"),
         "{error}"
@@ -155,8 +179,9 @@ fn service_that_fits_nowhere_is_explained() {
 fn rehearsals_show_what_was_built_in() {
     in_own_process("rehearse::rehearsals_show_what_was_built_in", || {
         both_weak_points_of_the_example_are_found_and_replayed();
-        named_limit_replaces_the_general_one_but_allows_no_lasting_failures();
-        mended_example_keeps_its_limits();
+        mended_example_survives_without_the_machine_of_search();
+        requests_cross_the_entrance_the_links_and_the_disks();
+        unknown_spreads_to_callers_and_meets_no_limit();
         tasks_volumes_and_partitions_are_where_the_export_has_them();
         service_that_fits_nowhere_is_explained();
     });

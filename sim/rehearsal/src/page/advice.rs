@@ -93,7 +93,7 @@ fn describe(
     };
     let names = BTreeSet::from_iter(effects().filter_map(|effect| match &effect.subject {
         Subject::Service(name) | Subject::Topic(name) => Some(name.clone()),
-        Subject::Keys => None,
+        Subject::Entrance | Subject::Keys => None,
     }));
     let names = Vec::from_iter(names);
     let who = listed(&names);

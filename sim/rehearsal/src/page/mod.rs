@@ -37,6 +37,8 @@ pub fn html(cluster: &Blueprint, result: &Rehearsal) -> String {
     });
     let data = json!({
         "about": about(cluster, result),
+        "load_balancer_ms": cluster.settings.load_balancer_ms,
+        "floating_ip": cluster.settings.floating_ip,
         "verdict": verdict::verdict(result),
         "advice": advice::advice(cluster, result),
         "machines": Vec::from_iter(machines),
@@ -59,10 +61,13 @@ fn about(cluster: &Blueprint, result: &Rehearsal) -> String {
         zones => format!(" in {}", counted(zones, "zone")),
     };
     format!(
-        "{} on {}{zones}: {}, {} each",
+        "{} on {}{zones}: {}, {}",
         counted(cluster.services.len(), "service"),
         counted(cluster.machines.len(), "machine"),
         counted(result.outages.len(), "outage"),
-        counted(result.seeds as usize, "simulated run"),
+        counted(
+            result.outages.iter().map(|row| row.runs as usize).sum(),
+            "simulated run"
+        ),
     )
 }

@@ -62,6 +62,7 @@ pub(super) fn remedies(cluster: &Blueprint, row: &OutageResult, effect: &Effect)
             .service(name)
             .map_or_else(|_| Vec::new(), |it| of_service(cluster, it, row, effect)),
         _ if !is_single || !lacks_majority(effect) => Vec::new(),
+        Subject::Entrance => Vec::new(),
         Subject::Keys => vec![Remedy::Managers],
         Subject::Topic(name) => {
             let has_few = cluster

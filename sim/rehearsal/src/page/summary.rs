@@ -5,6 +5,7 @@ use super::verdict::{Class, Grade, failing_percent, harm, verdict};
 use crate::{Downtime, Effect, Outage, Rehearsal};
 use blueprint::Blueprint;
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 const LINE_LEN_MAX: usize = 96;
 /// The page has the rest.
@@ -21,9 +22,22 @@ pub fn summary(cluster: &Blueprint, result: &Rehearsal) -> String {
     // Whoever names an outage wants its figures.
     for (class, mut worst) in classes.take(if result.are_chosen { usize::MAX } else { 1 }) {
         worst.sort_by_key(|(_, effect)| Reverse(harm(effect)));
-        let title = format!("{}: the longest time without service", class.words());
-        parts.push(format!("{title}\n{}", table(&worst)));
-        parts.push(format!("Replay the worst run:\n  {}", worst[0].1.replay));
+        let replay = format!("Replay the worst run:\n  {}", worst[0].1.replay);
+        let public = || result.subjects.iter().filter(|watched| watched.is_public);
+        worst.sort_by_key(|(_, effect)| {
+            public()
+                .take_while(|watched| watched.subject != effect.subject)
+                .count()
+        });
+        let title = format!("{}: the longest downtime", class.words());
+        parts.push(format!("{title}\n{}", table(&worst, result)));
+        parts.push(replay);
+    }
+    let effects = result.outages.iter().flat_map(|row| &row.effects);
+    let unknown = BTreeSet::from_iter(effects.flat_map(|effect| &effect.unknown));
+    if !unknown.is_empty() {
+        let reasons = unknown.iter().map(|reason| wrapped(reason, "  "));
+        parts.push(format!("What is unknown\n{}", first(reasons, ITEMS_MAX)));
     }
     let advice = advice(cluster, result);
     if !advice.is_empty() {
@@ -45,7 +59,7 @@ pub fn summary(cluster: &Blueprint, result: &Rehearsal) -> String {
     parts.join("\n\n")
 }
 
-fn table(worst: &[(&Outage, &Effect)]) -> String {
+fn table(worst: &[(&Outage, &Effect)], result: &Rehearsal) -> String {
     let head = ["NAME", "USUALLY", "AT WORST", "FAILED CALLS", "OUTAGE"].map(str::to_owned);
     let mut rows = vec![head];
     for (outage, effect) in worst {
@@ -56,15 +70,17 @@ fn table(worst: &[(&Outage, &Effect)]) -> String {
             (Some(calls), None) => calls.worst.to_string(),
         };
         let cause = match harm(effect) {
-            (Grade::Fine, _, None | Some(0)) => "-".to_owned(),
+            (Grade::Fine | Grade::Unknown, _, None | Some(0)) => "-".to_owned(),
             (Grade::DataLost, ..) => format!("{} (data is lost)", outage.name),
             _ => outage.name.clone(),
         };
-        let (usual, worst) = (
-            effect.downtime.usual.to_string(),
-            effect.downtime.worst.to_string(),
-        );
-        rows.push([effect.subject.to_string(), usual, worst, failed, cause]);
+        let [usual, worst] =
+            [effect.downtime.usual, effect.downtime.worst].map(|time| match time {
+                _ if Grade::of(effect) == Grade::Unknown => "unknown".to_owned(),
+                Downtime::Ms(_) if !effect.unknown.is_empty() => format!("{time} or more"),
+                _ => time.to_string(),
+            });
+        rows.push([result.label(&effect.subject), usual, worst, failed, cause]);
     }
     let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
     let lines = rows.iter().map(|row| {

@@ -40,6 +40,7 @@ fn effect(service: &str, ms: u64, facts: &[Fact]) -> Effect {
             usual: time,
             worst: time,
         },
+        unknown: Vec::new(),
         failed_calls: None,
         after_repair_ms: None,
         data_at_risk: Vec::new(),
@@ -65,12 +66,14 @@ fn result(faults: &[Fault], effects: &[Effect]) -> Rehearsal {
             title: String::new(),
             faults: vec![fault.clone()],
         },
+        runs: 1,
         effects: effects.to_vec(),
         broken_runs: Vec::new(),
     };
     let watched = |effect: &Effect| Watched {
         subject: effect.subject.clone(),
-        is_called: false,
+        label: effect.subject.to_string(),
+        is_public: false,
     };
     Rehearsal {
         seeds: 1,

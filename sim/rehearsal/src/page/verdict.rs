@@ -14,6 +14,8 @@ pub(super) const NAMES_MAX: usize = 4;
 pub(super) enum Grade {
     Fine,
     Pause,
+    /// It did well in the simulation, but that lacks something that matters.
+    Unknown,
     /// It answers, but a share of the calls keeps failing.
     Failing,
     Down,
@@ -28,7 +30,10 @@ impl Grade {
             Downtime::UntilRepaired => Grade::UntilRepaired,
             Downtime::Ms(ms) if ms > PAUSE_MS_MAX => Grade::Down,
             _ if failing_percent(effect).is_some() => Grade::Failing,
-            Downtime::Ms(0) => Grade::Fine,
+            _ if !effect.unknown.is_empty() => Grade::Unknown,
+            Downtime::Ms(0) if effect.failed_calls.is_none_or(|calls| calls.worst == 0) => {
+                Grade::Fine
+            }
             Downtime::Ms(_) => Grade::Pause,
         }
     }
@@ -122,7 +127,7 @@ pub(super) fn verdict(result: &Rehearsal) -> Vec<Finding> {
             },
         );
     }
-    findings.extend(result.limits.iter().map(of_limit));
+    findings.extend(result.limits.iter().map(|limit| of_limit(limit, result)));
     findings
 }
 
@@ -147,10 +152,14 @@ fn of_class(class: Class, result: &Rehearsal) -> Option<Finding> {
             worst
                 .iter()
                 .filter(is_hit)
-                .map(|effect| name(&effect.subject)),
+                .map(|effect| name(&effect.subject, result)),
         );
         (!names.is_empty()).then(|| format!("{verb} {}", listed(&names)))
     }));
+    let unknown = worst
+        .iter()
+        .filter(|effect| Grade::of(effect) == Grade::Unknown);
+    let unknown = Vec::from_iter(unknown.map(|effect| name(&effect.subject, result)));
     let who = class.words();
     let none = match class {
         Class::Single if result.are_chosen => "None of the chosen single failures",
@@ -159,33 +168,53 @@ fn of_class(class: Class, result: &Rehearsal) -> Option<Finding> {
         Class::Rollout => "No bad rollout",
         Class::Several => "None of the combined failures",
     };
+    let (harmed, doubted) = (parts.join(", and "), listed(&unknown));
     let text = match longest {
-        _ if !parts.is_empty() => format!("{who} can {}.", parts.join(", and ")),
+        _ if !parts.is_empty() && unknown.is_empty() => format!("{who} can {harmed}."),
+        _ if !parts.is_empty() => {
+            format!("{who} can {harmed}. The effect on {doubted} is unknown.")
+        }
+        _ if !unknown.is_empty() => format!(
+            "The effect of {} on {doubted} is unknown.",
+            who.to_lowercase()
+        ),
         Downtime::Ms(0) => format!("{none} took anything down."),
         _ => format!("{none} took anything down: the longest pause was {longest}."),
     };
     Some(Finding {
-        is_good: parts.is_empty(),
+        is_good: parts.is_empty() && unknown.is_empty(),
         text,
     })
 }
 
-fn of_limit(limit: &LimitResult) -> Finding {
-    let (name, seconds) = (name(&limit.subject), limit.max_ms as f64 / 1e3);
+fn of_limit(limit: &LimitResult, result: &Rehearsal) -> Finding {
+    let (name, seconds) = (name(&limit.subject, result), limit.max_ms as f64 / 1e3);
     let is_good = limit.exceeded_by.is_empty();
+    let exceeds = |effect: &Effect| {
+        effect.subject == limit.subject
+            && (effect.downtime.worst > Downtime::Ms(limit.max_ms)
+                || failing_percent(effect).is_some())
+    };
+    let measured = result.outages.iter().filter(|row| {
+        limit.exceeded_by.contains(&row.outage.name) && row.effects.iter().any(exceeds)
+    });
+    let measured = Vec::from_iter(measured.map(|row| row.outage.name.clone()));
     let text = if is_good {
         format!("The limit of {seconds} s for {name} holds.")
+    } else if measured.is_empty() {
+        format!("The limit of {seconds} s for {name} is not met: its downtime is unknown.")
     } else {
-        let outages = listed(&limit.exceeded_by);
+        let outages = listed(&measured);
         format!("The limit of {seconds} s for {name} is exceeded by {outages}.")
     };
     Finding { is_good, text }
 }
 
 /// A subject within a sentence.
-pub(super) fn name(subject: &Subject) -> String {
+fn name(subject: &Subject, result: &Rehearsal) -> String {
     match subject {
-        Subject::Service(name) => name.clone(),
+        Subject::Service(_) => result.label(subject),
+        Subject::Entrance => "the entrance".to_owned(),
         Subject::Keys => "the key-value store".to_owned(),
         Subject::Topic(name) => format!("the topic {name}"),
     }

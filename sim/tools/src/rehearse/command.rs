@@ -49,7 +49,7 @@ pub(crate) fn rehearse(args: &RehearseArgs) -> Result<bool> {
     let stage = args
         .input
         .load(&Disk, variables.collect())
-        .and_then(Stage::new);
+        .and_then(|cluster| args.options.stage(cluster));
     let stage = Arc::new(stage.map_err(Error::msg)?);
     let default = args.replay.map_or("rehearsal.html", |_| "replay.html");
     let html = args.html.as_deref().unwrap_or(Path::new(default));
@@ -87,17 +87,20 @@ fn replay(stage: &Arc<Stage>, outages: &[String], seed: u64) -> Result<(String, 
     };
     let outage = Outage::parse(name, stage).map_err(Error::msg)?;
     let report = super::run_once(stage, &outage, seed, Some(Level::Traffic));
-    println!("{}, seed {seed}. Time without service:", outage.title);
+    println!("{}, seed {seed}. Downtime:", outage.title);
     let figures = report.rehearsed.iter().flat_map(|it| &it.figures);
     for (watched, figures) in stage.subjects().iter().zip(figures) {
         let failed = figures.failed_calls.filter(|count| *count > 0);
         let failed = failed.map(|count| format!(" (failed calls: {count})"));
         println!(
             "  {:24} {}{}",
-            watched.subject,
+            watched.label,
             figures.downtime,
             failed.unwrap_or_default()
         );
+        for reason in &figures.unknown {
+            println!("    It may be longer. {reason}");
+        }
     }
     for failure in &report.failures {
         println!("FAILED: {failure}");

@@ -17,30 +17,80 @@ use sim::run::report::Report;
 use sim::trace::Level;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Runs of an outage whose runs do not agree.
+const SEEDS_MAX: u64 = 6;
 
 /// What to rehearse.
 #[derive(clap::Args, Default)]
 pub struct Options {
     /// Rehearse only this outage; can be repeated
     ///
-    /// machine:NAME, zone:NAME, leader, majority, managers, cut:MACHINE, cut-zone:NAME,
-    /// link:MACHINE,MACHINE, full-disk:MACHINE, lost-disk:MACHINE or rollout:SERVICE. A+B is both
-    /// at once. A kind alone, such as `cut` or `pairs`, is all of that kind.
+    /// machine:NAME, freeze:MACHINE, reboot:MACHINE, zone:NAME, leader, majority, managers,
+    /// cut:MACHINE, cut-zone:NAME, link:MACHINE,MACHINE, full-disk:MACHINE, lost-disk:MACHINE or
+    /// rollout:SERVICE. A+B is both at once. A kind alone, such as `cut` or `pairs`, is all of that
+    /// kind.
     #[arg(long, value_name = "NAME")]
     pub outage: Vec<String>,
-    /// Runs of each outage [default: 2 to 20, by the size of the cluster]
+    /// Repair each fault after this time [default: when nothing changes any more; a reboot: 30s]
+    #[arg(long, value_name = "TIME", value_parser = outage_length)]
+    pub outage_length: Option<Duration>,
+    /// Also measure writes to the key-value store
+    #[arg(long)]
+    pub keys: bool,
+    /// Runs of each outage [default: until two agree, at most 6]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub seeds: Option<u64>,
     /// Exit with code 1 if a run is without service for longer: web=5s, keys=3s, topic:orders=10s,
     /// or 5s for all others; can be repeated
     ///
-    /// Calls that keep failing until the repair exceed any limit.
+    /// Calls that keep failing until the repair exceed any limit, and so does an unknown result.
     /// Pairs, `majority` and `managers` count only if --outage names them.
     #[arg(long, value_name = "NAME=TIME")]
     pub max_outage: Vec<String>,
     /// Runs at the same time; 0 for one on each core
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub jobs: usize,
+}
+
+impl Options {
+    /// The cluster under these options.
+    pub fn stage(&self, cluster: blueprint::Blueprint) -> Result<Stage, String> {
+        let mut stage = Stage::new(cluster)?;
+        stage.outage_length = self.outage_length;
+        stage.has_keys |= self.keys || self.limits_keys();
+        Ok(stage)
+    }
+
+    fn limits_keys(&self) -> bool {
+        self.max_outage
+            .iter()
+            .any(|limit| limit.starts_with("keys="))
+    }
+
+    /// Whether `outage` needs another run after these, which are in the order of their seeds.
+    fn needs_run(&self, outage: &Outage, reports: &[Report]) -> bool {
+        let count = reports.len() as u64;
+        if let Some(seeds) = self.seeds {
+            return count < seeds;
+        }
+        if self.outage.is_empty() && !outage.is_single() {
+            return count == 0; // Neither the verdict nor a limit depends on it.
+        }
+        let runs = reports
+            .iter()
+            .filter_map(|report| report.rehearsed.as_ref());
+        let runs = Vec::from_iter(runs.map(|run| run.figures.as_slice()));
+        count < SEEDS_MAX && !rehearsal::have_converged(&runs)
+    }
+}
+
+fn outage_length(text: &str) -> Result<Duration, String> {
+    match service::units::time_ms(text)? {
+        ms @ 1_000..=3_600_000 => Ok(Duration::from_millis(ms)),
+        _ => Err("it must be 1s to 1h".to_owned()),
+    }
 }
 
 /// Makes all runs. `command` is the command line that names this cluster, for replays.
@@ -50,22 +100,10 @@ pub fn rehearse(stage: &Arc<Stage>, options: &Options, command: &str) -> Result<
     let mut limits = LimitResult::parse_all(&options.max_outage, stage)?;
     let layout = layout(stage)?;
     let outages = rehearsal::choose(stage, &layout, &options.outage)?;
-    let seeds = options
-        .seeds
-        .unwrap_or_else(|| rehearsal::default_seeds(stage, &layout, &outages));
-    let bar = crate::sweep::command::progress(seeds * outages.len() as u64);
-    // Seed by seed, so that the estimate of the time left is soon right.
-    let jobs =
-        (1..=seeds).flat_map(|seed| outages.iter().map(move |it| job(stage, it, seed, None)));
-    let mut reports: BTreeMap<String, Vec<Report>> = BTreeMap::new();
-    run_all(jobs, crate::cli::parallel_runs(options.jobs), |report| {
-        bar.inc(1);
-        reports
-            .entry(report.scenario.clone())
-            .or_default()
-            .push(report);
-    });
-    bar.finish_and_clear();
+    let mut reports = run_outages(stage, options, &outages);
+    // A replay has no limits, but needs the same clients.
+    let implied = options.limits_keys() && !options.keys;
+    let command = &format!("{command}{}", if implied { " --keys" } else { "" });
     let mut results = Vec::new();
     for outage in outages {
         let reports = reports.remove(&outage.title).unwrap_or_default();
@@ -75,7 +113,7 @@ pub fn rehearse(stage: &Arc<Stage>, options: &Options, command: &str) -> Result<
         limit.judge(&results, !options.outage.is_empty());
     }
     Ok(Rehearsal {
-        seeds,
+        seeds: results.iter().map(|row| row.runs).max().unwrap_or(0),
         subjects: stage.subjects(),
         outages: results,
         are_chosen: !options.outage.is_empty(),
@@ -83,6 +121,42 @@ pub fn rehearse(stage: &Arc<Stage>, options: &Options, command: &str) -> Result<
         // Tasks that have no place come first: a terminal shows only some notes.
         notes: [layout.notes, stage.notes.clone()].concat(),
     })
+}
+
+/// The reports by the title of their outage, in the order of their seeds.
+fn run_outages(
+    stage: &Arc<Stage>,
+    options: &Options,
+    outages: &[Outage],
+) -> BTreeMap<String, Vec<Report>> {
+    let bar = crate::sweep::command::progress(options.seeds.unwrap_or(2) * outages.len() as u64);
+    let mut reports: BTreeMap<String, Vec<Report>> = BTreeMap::new();
+    let (mut open, mut seeds) = (Vec::from_iter(outages), 1..=options.seeds.unwrap_or(1));
+    while !open.is_empty() {
+        // Seed by seed, so that the estimate of the time left is soon right.
+        let jobs = seeds.clone().flat_map(|seed| {
+            open.iter()
+                .map(move |outage| job(stage, outage, seed, None))
+        });
+        run_all(jobs, crate::cli::parallel_runs(options.jobs), |report| {
+            bar.inc(1);
+            let known = reports.entry(report.scenario.clone()).or_default();
+            known.insert(
+                known.partition_point(|other| other.seed < report.seed),
+                report,
+            );
+        });
+        open.retain(|outage| {
+            reports
+                .get(&outage.title)
+                .is_some_and(|known| options.needs_run(outage, known))
+        });
+        let next = seeds.end() + 1;
+        seeds = next..=next;
+        bar.set_length(bar.position() + open.len() as u64);
+    }
+    bar.finish_and_clear();
+    reports
 }
 
 /// Makes one run, and keeps its lines up to the level `keep`.
@@ -108,13 +182,12 @@ fn layout(stage: &Arc<Stage>) -> Result<Layout, String> {
 fn conclude(
     stage: &Stage,
     outage: Outage,
-    mut reports: Vec<Report>,
+    reports: Vec<Report>,
     command: &str,
 ) -> Result<OutageResult, String> {
     let name = sim::run::report::shell_word(&outage.name);
     let replay = |seed| format!("{command} --outage {name} --replay {seed}");
     let (mut runs, mut broken_runs) = (BTreeMap::new(), Vec::new());
-    reports.sort_by_key(|report| report.seed);
     for report in reports {
         let seed = report.seed;
         broken_runs.extend(report.failures.first().map(|it| BrokenRun {
@@ -133,6 +206,7 @@ fn conclude(
     })?;
     Ok(OutageResult {
         outage,
+        runs: runs.len() as u64,
         effects,
         broken_runs,
     })
@@ -162,7 +236,8 @@ fn job(stage: &Arc<Stage>, outage: &Outage, seed: u64, keep: Option<Level>) -> J
         streams: !stage.topics.is_empty(),
         etcd: false,
         two_versions: false,
-        auth: false,
+        auth: true,
+        machines: stage.fits_init(),
         duration,
         clients: 0,
         trial: Some(Trial {

@@ -143,7 +143,7 @@ function describeLog(place, time) {
   return parts.length ? ` (log entries: ${parts.join(", ")})` : "";
 }
 
-const machineOf = (place) => place.replace(/\.manager$/, "");
+const machineOf = (place) => place.replace(/\/worker$/, "");
 
 const faults = [
   ...(timeline?.fault_intervals ?? []).flatMap(({ from_us: at, to_us: end, place, kind, text }) => {
