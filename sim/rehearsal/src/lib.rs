@@ -19,5 +19,5 @@ pub use measure::{
 };
 pub use outages::{Damage, choose};
 pub use result::*;
-pub use stage::{Dependency, Entrance, OPEN_LABEL, Stage, StagedService};
+pub use stage::{Entrance, OPEN_LABEL, Stage, StagedService};
 pub use statistics::{effects, have_converged};

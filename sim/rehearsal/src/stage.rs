@@ -1,4 +1,4 @@
-//! A described cluster in the terms of the simulator: its services as simulated containers.
+//! A described cluster in the terms of the simulator: its services as simulated tasks.
 
 use crate::{Fault, Subject, Watched};
 use advice::State;
@@ -59,13 +59,6 @@ pub enum Entrance {
     },
 }
 
-/// A service that another one calls.
-#[derive(Clone, Debug)]
-pub struct Dependency {
-    pub service: String,
-    pub port: u16,
-}
-
 #[derive(Clone, Debug)]
 pub struct StagedService {
     /// Its command is that of a simulated task.
@@ -77,7 +70,7 @@ pub struct StagedService {
     /// The machine of each task. Empty if the scheduler or its volumes decide.
     pub pinned: Vec<String>,
     /// Each request needs a response from one service of each group. Only peers share a group.
-    pub needs: Vec<Vec<Dependency>>,
+    pub needs: Vec<Vec<String>>,
     /// Why its figures may be wrong in any outage.
     pub unknown: Vec<String>,
     /// If the application has a failover of its own, the services among which that happens.
@@ -315,9 +308,18 @@ impl StagedService {
         notes: &mut Vec<String>,
     ) -> Self {
         let mut spec = service.spec.clone();
-        // The graph says who calls whom, so one network serves all.
-        spec.image = Some("sim".to_owned());
-        spec.container.networks = ["rehearsal".to_owned()].into();
+        if service.host_network && spec.port_targets().is_empty() {
+            spec.expose.push(PORT_DEFAULT);
+        }
+        // Proxies reach a process without a tunnel, and so without a relay. One without a port is
+        // simulated as a container, so that it can be called at all.
+        if (service.is_process || service.host_network) && !spec.port_targets().is_empty() {
+            spec.volumes
+                .iter_mut()
+                .for_each(|mount| mount.read_only = false);
+        } else {
+            spec.image = Some("sim".to_owned());
+        }
         spec.upstreams.clear();
         if spec.stack.is_some() && spec.placement.peer_group.is_none() {
             // Otherwise their common image could make services look like peers.
@@ -378,10 +380,7 @@ impl StagedService {
     }
 
     pub(crate) fn dependencies(&self) -> impl Iterator<Item = &str> {
-        self.needs
-            .iter()
-            .flatten()
-            .map(|called| called.service.as_str())
+        self.needs.iter().flatten().map(String::as_str)
     }
 
     /// The version of [`Fault::Rollout`].
@@ -409,22 +408,18 @@ fn has_fragile_quorum(cluster: &Blueprint) -> bool {
 }
 
 /// Calls between peers are left out: one does not fail with another.
-fn needs(name: &str, graph: &Graph) -> Vec<Vec<Dependency>> {
-    let mut groups: Vec<Vec<Dependency>> = Vec::new();
-    for (called, port) in graph.dependencies(name) {
+fn needs(name: &str, graph: &Graph) -> Vec<Vec<String>> {
+    let mut groups: Vec<Vec<String>> = Vec::new();
+    for (called, _) in graph.dependencies(name) {
         if graph.are_peers(name, called) {
             continue;
         }
-        let dependency = Dependency {
-            service: called.to_owned(),
-            port: port.unwrap_or(PORT_DEFAULT),
-        };
         match groups
             .iter()
-            .position(|group| graph.are_peers(&group[0].service, called))
+            .position(|group| graph.are_peers(&group[0], called))
         {
-            Some(index) => groups[index].push(dependency),
-            None => groups.push(vec![dependency]),
+            Some(index) => groups[index].push(called.to_owned()),
+            None => groups.push(vec![called.to_owned()]),
         }
     }
     groups

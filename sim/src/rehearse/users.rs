@@ -326,9 +326,10 @@ fn request(
         && let Some(service) = stage.service(service)
     {
         for group in &service.needs {
-            needs.push(Vec::from_iter(group.iter().map(|called| {
-                let to = by_name(&called.service, called.port);
-                request(stage, &called.service, to, visited)
+            let called = group.iter().filter_map(|name| stage.service(name));
+            needs.push(Vec::from_iter(called.map(|called| {
+                let name = &called.spec.name;
+                request(stage, name, by_name(name, called.port), visited)
             })));
         }
     }

@@ -16,6 +16,7 @@ use madsim::time::timeout;
 use rehearsal::CALL_TIMEOUT;
 use rt::Net;
 use std::collections::VecDeque;
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 use tokio::sync::Semaphore;
 use worker_protocol::assignment::Assignment;
@@ -60,9 +61,11 @@ impl Application {
             return false;
         };
         let connection = pool.take().or_else(|| {
+            let container = self.assignment.container.as_ref();
+            let from = container.map_or(Ipv4Addr::LOCALHOST, |container| container.address);
             let stream = self
                 .bridge
-                .connect_name(&self.assignment, &order.to.host, order.to.port);
+                .connect_service(from, order.to.host.clone(), order.to.port);
             stream.ok().map(Connection::new)
         });
         let Some(mut link) = connection.map(Link::Http1) else {

@@ -77,22 +77,31 @@ impl Bridge {
         name: &str,
         port: u16,
     ) -> io::Result<Stream> {
-        let (proxy, spec) = (self.running_proxy()?, &from.spec);
-        let table = proxy.table();
+        let (table, spec) = (self.running_proxy()?.table(), &from.spec);
         let found = table.resolve_in(name, spec.stack.as_deref(), &spec.networks());
         let ((id, slot), container) = found
             .zip(from.container.as_ref())
             .ok_or(ErrorKind::NotFound)?;
         let slot = slot.map_or(String::new(), |slot| format!("{slot}."));
         let name = format!("{slot}{}{DOMAIN}", table.services[&id].name);
+        self.connect_service(container.address, name, port)
+    }
+
+    /// Connects to the full name of a service, whatever its networks are.
+    pub(super) fn connect_service(
+        &self,
+        from: Ipv4Addr,
+        name: String,
+        port: u16,
+    ) -> io::Result<Stream> {
         let (near, far) = tokio::io::duplex(SOCKET_BYTES);
-        proxy.adopt(
+        self.running_proxy()?.adopt(
             Named {
                 name,
                 stack: None,
                 port,
             },
-            container.address.into(),
+            from.into(),
             Box::new(far),
         );
         Ok(Box::new(near))

@@ -81,6 +81,8 @@ struct ServiceTable {
     unread_image: Option<String>,
     #[serde(default)]
     gaps: Vec<String>,
+    #[serde(default)]
+    process: bool,
     #[serde(flatten)]
     spec: Map<String, Value>,
 }
@@ -271,6 +273,7 @@ impl ServiceTable {
             compose_name: self.compose_name,
             unread_image: self.unread_image,
             gaps: self.gaps,
+            is_process: self.process,
             ..Service::new(&spec)
         })
     }
@@ -325,6 +328,7 @@ fn service_keys(service: &Service) -> Value {
     keys["compose_name"] = json!(service.compose_name);
     keys["unread_image"] = json!(service.unread_image);
     keys["gaps"] = json!(service.gaps);
+    keys["process"] = json!(service.is_process.then_some(true));
     if service.host_network {
         keys["container"] = json!({ "host_network": true });
     }

@@ -97,6 +97,8 @@ pub struct Service {
     pub tasks: Vec<String>,
     /// Whether it uses the network of its worker. `spec` has only what follows from that.
     pub host_network: bool,
+    /// Whether it runs without a container.
+    pub is_process: bool,
     pub assumed: Assumed,
     /// Its name in the Compose file, if that does not follow from its name in the cluster.
     pub compose_name: Option<String>,
@@ -227,6 +229,7 @@ impl Service {
             start_ms: None,
             tasks: Vec::new(),
             host_network: spec.container.host_network,
+            is_process: spec.image.is_none() && spec.builtin.is_none(),
             assumed: Assumed::default(),
             compose_name: None,
             unread_image: None,

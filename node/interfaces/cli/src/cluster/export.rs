@@ -8,7 +8,7 @@ use api_types::brokers::BrokerInfo;
 use api_types::nodes::NodeInfo;
 use api_types::operations::{
     ListBrokers, ListFloatingIps, ListNodes, ListServices, ListTasks, ListTopics, ListVolumes,
-    ShowStats, ShowTopic, ShowTraffic,
+    ShowAuth, ShowCluster, ShowStats, ShowTopic, ShowTraffic,
 };
 use api_types::params::TOPIC;
 use api_types::services::{ServiceInfo, TaskInfo};
@@ -82,9 +82,31 @@ pub(crate) async fn run(remote: &Remote, context: &Context) -> Result<CommandOut
         ));
     }
     add_services(&mut blueprint, &services, &tasks, &graph, &images);
+    mark_slower_failover(&mut blueprint, remote).await?;
 
     let text = blueprint.to_toml();
     Ok(CommandOutput::new(json!({ "toml": text }), text))
+}
+
+/// A rehearsed cluster has the newest feature level and authentication, which this one may lack.
+async fn mark_slower_failover(blueprint: &mut Blueprint, remote: &Remote) -> Result<(), Error> {
+    let level = remote
+        .call(Call::<ShowCluster>::new())
+        .await?
+        .0
+        .feature_level;
+    let auth = remote.call(Call::<ShowAuth>::new()).await?.0.mode;
+    for service in &mut blueprint.services {
+        if level < base::feature_level::V0_2 {
+            let gap = "Failover is slower than rehearsed until `seaworthy cluster upgrade`.";
+            service.gaps.push(gap.to_owned());
+        }
+        if auth == access::AuthMode::Off && !service.is_process {
+            let gap = "Without authentication, the cluster lacks the relays that are rehearsed.";
+            service.gaps.push(gap.to_owned());
+        }
+    }
+    Ok(())
 }
 
 fn has_worker(blueprint: &Blueprint, name: &str) -> bool {
