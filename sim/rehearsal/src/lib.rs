@@ -5,6 +5,7 @@
 //!
 //! This crate runs nothing. `sim::rehearse` makes the runs.
 
+pub mod accept;
 mod layout;
 mod measure;
 mod outages;

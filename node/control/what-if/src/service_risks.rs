@@ -46,6 +46,15 @@ pub(crate) fn add<'a>(
         changing.map(|service| &service.current.spec.name),
     ));
 
+    // Only a note: the cluster cannot see a load balancer in front of it.
+    if input.state.fleet.floating_ips.is_empty()
+        && view.workers.len() > 1
+        && services().any(|service| advice::has_outside_clients(&service.current.spec))
+    {
+        let advice = Remedy::FloatingIp.advice("", &[]);
+        answer.notes.push(advice.paragraph_with_commands(false));
+    }
+
     let ends_with_managers =
         |id| !of_managers.is_empty() && running(view, id).all(|task| task.needs_lease);
     let (mut exposed, mut leased) = (Vec::new(), Vec::new());

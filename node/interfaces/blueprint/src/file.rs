@@ -77,6 +77,8 @@ struct ServiceTable {
     /// The name of `depends_on` in version 0.1.
     #[serde(default)]
     needs: Vec<String>,
+    #[serde(default)]
+    has_host_mounts: bool,
     compose_name: Option<String>,
     unread_image: Option<String>,
     #[serde(default)]
@@ -155,7 +157,7 @@ impl Blueprint {
             volumes: file.volumes,
             topics: file.topic.into_iter().map(topic).collect(),
             notes: file.notes,
-            accepted: Vec::new(),
+            ..Blueprint::default()
         };
         blueprint.check()?;
         Ok(blueprint)
@@ -270,6 +272,7 @@ impl ServiceTable {
         Ok(Service {
             start_ms: time("start_time", self.start_time)?,
             tasks: self.tasks,
+            has_host_mounts: self.has_host_mounts,
             compose_name: self.compose_name,
             unread_image: self.unread_image,
             gaps: self.gaps,
@@ -327,6 +330,7 @@ fn service_keys(service: &Service) -> Value {
     keys["tasks"] = json!(service.tasks);
     keys["compose_name"] = json!(service.compose_name);
     keys["unread_image"] = json!(service.unread_image);
+    keys["has_host_mounts"] = json!(service.has_host_mounts.then_some(true));
     keys["gaps"] = json!(service.gaps);
     keys["process"] = json!(service.is_process.then_some(true));
     if service.host_network {

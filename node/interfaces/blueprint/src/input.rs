@@ -124,6 +124,26 @@ impl Input {
         Ok(blueprint)
     }
 
+    /// The same input, with one more override file.
+    pub fn with_override(
+        &self,
+        file: &str,
+        files: &dyn Files,
+        variables: BTreeMap<String, String>,
+    ) -> Input {
+        let mut input = self.clone();
+        if input.files.is_empty() {
+            input.files = compose::default_files(&Project {
+                variables,
+                env_files: &self.env_file,
+                files: Some(files),
+                ..Project::default()
+            });
+        }
+        input.files.push(file.to_owned());
+        input
+    }
+
     fn with_machines(
         &self,
         parsed: ParsedFile,
@@ -304,6 +324,9 @@ impl Blueprint {
                 service.gaps.push(gap);
             }
             self.services.push(service);
+            if spec.stack.is_some() {
+                self.compose_services.push(spec.name.clone());
+            }
         }
         self.set_dependencies(&graph);
         self.notes.extend(file.notes);

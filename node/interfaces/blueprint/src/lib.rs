@@ -47,6 +47,8 @@ pub struct Blueprint {
     pub notes: Vec<String>,
     /// The risks that the user accepts, named as by `cluster what-if`. Not part of the file.
     pub accepted: Vec<String>,
+    /// The services that were read from a Compose file. Not part of the file either.
+    pub compose_services: Vec<String>,
 }
 
 /// What decides how fast the cluster reacts. `None` is the default of the product.
@@ -99,6 +101,8 @@ pub struct Service {
     pub host_network: bool,
     /// Whether it runs without a container.
     pub is_process: bool,
+    /// Whether it mounts files or devices of its worker, which may explain its constraints.
+    pub has_host_mounts: bool,
     pub assumed: Assumed,
     /// Its name in the Compose file, if that does not follow from its name in the cluster.
     pub compose_name: Option<String>,
@@ -230,6 +234,7 @@ impl Service {
             tasks: Vec::new(),
             host_network: spec.container.host_network,
             is_process: spec.image.is_none() && spec.builtin.is_none(),
+            has_host_mounts: advice::has_host_mounts(spec),
             assumed: Assumed::default(),
             compose_name: None,
             unread_image: None,

@@ -186,6 +186,7 @@ fn file_is_read_as_it_was_written() {
     cluster
         .volumes
         .insert("shop-rows".to_owned(), "m4".to_owned());
+    cluster.compose_services.clear();
     let text = cluster.to_toml();
     assert_eq!(load("m.toml", "", &text).as_ref(), Ok(&cluster), "{text}");
 

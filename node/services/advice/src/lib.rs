@@ -12,6 +12,8 @@ mod state;
 mod text;
 
 pub use override_file::OverrideFile;
-pub use remedy::{Placement, Remedy, Rollout, Zones, cache_paths, has_outside_clients};
+pub use remedy::{
+    Placement, Remedy, Rollout, Zones, cache_paths, has_host_mounts, has_outside_clients,
+};
 pub use state::State;
 pub use text::Advice;

@@ -19,8 +19,7 @@ pub struct OverrideFile {
 }
 
 impl OverrideFile {
-    /// The first line.
-    pub const HEADING: &str = "# Written by `storm rehearse`. Review it before you apply it.\n";
+    const HEADING: &str = "# Written by `storm rehearse`. Review it before you apply it.\n";
 
     /// Adds `remedy` for the service `name`, except for what only its owner can know: the command
     /// of a health check, and whether a program that may have state can leave its machine.

@@ -159,6 +159,8 @@ impl Remedy {
         let is_fixed = |spec: &&Spec| {
             let mut rules = spec.placement.constraints.iter();
             rules.any(|rule| !rule.starts_with("node.platform"))
+                || !spec.container.devices.is_empty()
+                || spec.container.binds.iter().any(|bind| bind.is_local_data())
                 || spec.volumes.iter().any(&is_worker_path)
         };
         let mut remedies = BTreeMap::new();
@@ -204,10 +206,7 @@ impl Placement {
         };
         let (dropped, kept): (Vec<String>, Vec<String>) =
             spec.placement.constraints.iter().cloned().partition(is_pin);
-        let needs_its_machine = !spec.volumes.is_empty()
-            || !spec.container.devices.is_empty()
-            || spec.container.binds.iter().any(|bind| !bind.shared);
-        if dropped.is_empty() || needs_its_machine {
+        if dropped.is_empty() || !spec.volumes.is_empty() || has_host_mounts(spec) {
             return Placement::default();
         }
         Placement {
@@ -244,4 +243,9 @@ pub fn cache_paths(spec: &Spec) -> Vec<String> {
 /// Whether every worker accepts requests for it from outside the cluster.
 pub fn has_outside_clients(spec: &Spec) -> bool {
     !spec.routes.is_empty() || spec.published_ports().next().is_some()
+}
+
+/// Whether it mounts files or devices that other workers may lack.
+pub fn has_host_mounts(spec: &Spec) -> bool {
+    !spec.container.devices.is_empty() || spec.container.binds.iter().any(|bind| !bind.shared)
 }

@@ -10,6 +10,7 @@ mod summary;
 mod tests;
 mod verdict;
 
+pub use self::advice::override_file;
 pub use summary::summary;
 
 use crate::Rehearsal;

@@ -12,7 +12,7 @@ fn cluster(services: &[(&str, &str)]) -> Blueprint {
     let mut text = "volumes: {rows: }\nservices:\n".to_owned();
     for (name, keys) in services {
         text += &format!(
-            "  {name}:\n    image: a\n    {}\n",
+            "  {name}:\n    image: nginx\n    {}\n",
             keys.replace('\n', "\n    ")
         );
     }
@@ -105,7 +105,7 @@ fn one_change_is_named_once_and_covers_dependants() {
     assert_eq!(all.len(), 1, "{all:?}");
     assert_eq!(
         (&*all[0].title, all[0].cells.len()),
-        ("Run two copies of api and cart", 6)
+        ("Run two replicas of api and cart", 6)
     );
 }
 
@@ -164,6 +164,99 @@ fn constraints_that_cannot_go_call_for_a_worker() {
         assert!(all[0].why.contains(constraint), "{all:?}");
         assert!(all[0].compose.is_empty(), "{all:?}");
     }
+}
+
+#[test]
+fn what_may_run_only_once_is_neither_scaled_nor_started_first() {
+    let faults = [Fault::Leader, Fault::Rollout("job".to_owned())];
+    let result = result(&faults, &[effect("job", 32_000, &[hit(1, 1)])]);
+    for keys in ["command: crond", "x-state: cache", "volumes: [/data]"] {
+        let all = advice(&cluster(&[("job", keys)]), &result);
+        let lines = String::from_iter(all.iter().map(|advice| advice.compose.concat()));
+        assert!(lines.contains("rollback"), "{keys}: {lines}");
+        assert!(
+            !lines.contains("replicas") && !lines.contains("start-first"),
+            "{keys}: {lines}"
+        );
+    }
+}
+
+#[test]
+fn scattered_volumes_move_to_the_service_that_cannot() {
+    let pinned =
+        "volumes: ['rows:/data']\ndeploy: {placement: {constraints: [node.hostname == b1]}}";
+    let mut cluster = cluster(&[("db", pinned), ("web", "volumes: [/files]")]);
+    for (service, machine) in cluster.services.iter_mut().zip(["b1", "c1"]) {
+        service.spec.stack = Some("shop".to_owned());
+        let volume = service.spec.volumes[0].of_slot(1).volume;
+        cluster.volumes.insert(volume, machine.to_owned());
+    }
+    let all = after_power_loss(&cluster, &[effect("web", 60_000, &[hit(1, 1)])]);
+    assert_eq!(all[0].title, "Move the volumes of web to b1");
+}
+
+#[test]
+fn an_accepted_outage_covers_callers_only_for_its_own_duration() {
+    let mut cluster = cluster(&[("db", ""), ("web", "")]);
+    cluster.accepted = vec![crate::accept::parse(&cluster, "service/db").unwrap()];
+    let facts = [
+        hit(1, 1),
+        Fact::Needs {
+            service: "db".to_owned(),
+        },
+    ];
+    for (web_ms, count) in [(9_000, 0), (60_000, 1)] {
+        let effects = [
+            effect("db", 8_000, &[hit(1, 1)]),
+            effect("web", web_ms, &facts),
+        ];
+        assert_eq!(after_power_loss(&cluster, &effects).len(), count);
+    }
+}
+
+#[test]
+fn the_override_file_changes_only_what_is_advised() {
+    struct Files(String);
+    impl blueprint::Files for Files {
+        fn read(&self, path: &str) -> Result<Option<Vec<u8>>, String> {
+            Ok(match path {
+                "c.yaml" => Some(FILE.into()),
+                "o.yaml" => Some(self.0.clone().into()),
+                _ => None,
+            })
+        }
+
+        fn inspect(&self, _: &str) -> Result<blueprint::Entry, String> {
+            Ok(blueprint::Entry::Missing)
+        }
+    }
+    const FILE: &str = "
+services:
+  cache: {image: redis, volumes: [/data]}
+  my_web: {image: nginx, deploy: {placement: {constraints: [node.hostname == m1]}}}
+";
+    let load = |names: &str, text: String| {
+        let files = names.split(' ').map(str::to_owned).collect();
+        let input = blueprint::Input {
+            files,
+            ..Default::default()
+        };
+        input.load(&Files(text), Default::default()).unwrap()
+    };
+    let before = load("c.yaml", String::new());
+    let faults = [Fault::Leader, Fault::Rollout("app-cache".to_owned())];
+    let effects = ["app-cache", "app-my-web"].map(|name| effect(name, 60_000, &[hit(1, 1)]));
+    let text = override_file(&before, &result(&faults, &effects)).unwrap();
+    let after = load("c.yaml o.yaml", text);
+    let [mut cache, mut web] = [0, 1].map(|at| before.services[at].spec.clone());
+    cache.volumes.clear();
+    cache.update.on_failure = service::spec::OnFailure::Rollback;
+    web.replicas = 2;
+    web.placement.constraints.clear();
+    assert_eq!(
+        [&after.services[0].spec, &after.services[1].spec],
+        [&cache, &web]
+    );
 }
 
 #[test]

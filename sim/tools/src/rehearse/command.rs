@@ -7,15 +7,19 @@
 
 use super::Options;
 use anyhow::{Context, Error, Result, bail};
-use blueprint::{Access, Entry};
-use rehearsal::{Outage, Stage, page};
+use blueprint::{Access, Entry, Input, Inspector};
+use rehearsal::{Outage, Rehearsal, Stage, accept, page};
 use sim::run::report::shell_word;
 use sim::trace::Level;
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The flags that do not describe the cluster. Each has one value.
-const OWN_FLAGS: [&str; 6] = [
+const OWN_FLAGS: [&str; 8] = [
+    "--accept",
+    "--write-override",
     "--outage",
     "--seeds",
     "--max-outage",
@@ -27,9 +31,16 @@ const OWN_FLAGS: [&str; 6] = [
 #[derive(clap::Args)]
 pub(crate) struct RehearseArgs {
     #[command(flatten)]
-    input: blueprint::Input,
+    input: Input,
     #[command(flatten)]
     options: Options,
+    /// A known risk to which no limit applies: service/NAME, topic/NAME, managers, entrance,
+    /// MACHINE or zone=NAME; can be repeated
+    #[arg(long, value_name = "NAME")]
+    accept: Vec<String>,
+    /// Write the advice as a new Compose override file, and rehearse again with it
+    #[arg(long, value_name = "FILE")]
+    write_override: Option<String>,
     /// Where to write the page [default: rehearsal.html, or replay.html]
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
@@ -38,22 +49,29 @@ pub(crate) struct RehearseArgs {
     json: Option<PathBuf>,
     /// Make only the run of one --outage with this seed, and write it as a replay page
     #[arg(long, value_name = "SEED", requires = "outage")]
-    #[arg(conflicts_with_all = ["seeds", "max_outage", "json"])]
+    #[arg(conflicts_with_all = ["seeds", "max_outage", "json", "accept", "write_override"])]
     replay: Option<u64>,
 }
 
 /// Returns whether all limits were kept, and all checkers passed.
 pub(crate) fn rehearse(args: &RehearseArgs) -> Result<bool> {
-    let variables = std::env::vars_os()
-        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    let stage = args
-        .input
-        .load(&Disk, variables.collect())
-        .and_then(|cluster| args.options.stage(cluster));
-    let stage = Arc::new(stage.map_err(Error::msg)?);
+    // Both rehearsals of `--write-override` must see the same images.
+    let images = OnceCell::new();
+    let inspect: Inspector<'_> =
+        &|names| images.get_or_init(|| super::images::inspect(names)).clone();
+    let stage = load(args, &args.input, inspect)?;
+    if let Some(path) = &args.write_override {
+        check_override(path, &args.input, &stage)?;
+    }
     let default = args.replay.map_or("rehearsal.html", |_| "replay.html");
     let html = args.html.as_deref().unwrap_or(Path::new(default));
-    for path in args.json.as_deref().into_iter().chain([html]) {
+    for path in args
+        .json
+        .as_deref()
+        .into_iter()
+        .chain(args.write_override.as_deref().map(Path::new))
+        .chain([html])
+    {
         if !Path::new(".").join(path).parent().is_some_and(Path::is_dir) {
             bail!(
                 "cannot write {}: its directory does not exist",
@@ -61,23 +79,91 @@ pub(crate) fn rehearse(args: &RehearseArgs) -> Result<bool> {
             );
         }
     }
-    let (page, has_passed) = match args.replay {
-        Some(seed) => replay(&stage, &args.options.outage, seed)?,
-        None => {
-            let result =
-                super::rehearse(&stage, &args.options, &command_line()).map_err(Error::msg)?;
-            print!("{}", page::summary(&stage.blueprint, &result));
-            if let Some(path) = &args.json {
-                write(path, &serde_json::to_string_pretty(&result)?)?;
-            }
-            let has_passed = result.limits.iter().all(|it| it.exceeded_by.is_empty())
-                && result.outages.iter().all(|it| it.broken_runs.is_empty());
-            (page::html(&stage.blueprint, &result), has_passed)
-        }
+    if let Some(seed) = args.replay {
+        let (page, has_passed) = replay(&stage, &args.options.outage, seed)?;
+        write_page(html, &page)?;
+        return Ok(has_passed);
+    }
+    let result = run(&stage, &args.options, &command_line(), html)?;
+    if let Some(path) = &args.json {
+        write(path, &serde_json::to_string_pretty(&result)?)?;
+    }
+    let is_sound = |result: &Rehearsal| result.outages.iter().all(|it| it.broken_runs.is_empty());
+    let has_passed = is_sound(&result) && result.limits.iter().all(|it| it.exceeded_by.is_empty());
+    let Some(path) = &args.write_override else {
+        return Ok(has_passed);
     };
-    write(html, &page)?;
-    println!("\nwrote {}: open it in a browser", html.display());
-    Ok(has_passed)
+    let Some(text) = page::override_file(&stage.blueprint, &result) else {
+        println!("\ndid not write {path}: no advice is a safe change of the Compose file alone");
+        return Ok(has_passed);
+    };
+    // Before the file exists, because its name may be one of the defaults.
+    let input = args.input.with_override(path, &Disk, variables());
+    write(Path::new(path), &text)?;
+    println!("\nwrote {path}. With it:\n");
+    let files = Vec::from_iter(input.files.iter().map(|file| shell_word(file)));
+    let command = format!(
+        "{} {}",
+        command_line(),
+        files[args.input.files.len()..].join(" ")
+    );
+    let stage = load(args, &input, inspect)?;
+    let advised = run(
+        &stage,
+        &args.options,
+        &command,
+        &html.with_extension("advised.html"),
+    )?;
+    println!(
+        "to deploy it, give `seaworthy apply` these files: -f {}",
+        files.join(" -f ")
+    );
+    Ok(has_passed && is_sound(&advised))
+}
+
+fn variables() -> BTreeMap<String, String> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+        .collect()
+}
+
+fn load(args: &RehearseArgs, input: &Input, inspect: Inspector<'_>) -> Result<Arc<Stage>> {
+    let mut cluster = input
+        .load_with(&Disk, variables(), inspect)
+        .map_err(Error::msg)?;
+    for name in &args.accept {
+        let name = accept::parse(&cluster, name).map_err(Error::msg)?;
+        cluster.accepted.push(name);
+    }
+    Ok(Arc::new(args.options.stage(cluster).map_err(Error::msg)?))
+}
+
+/// Fails before the runs, which take a while. An existing file may be deployed, or an input.
+fn check_override(path: &str, input: &Input, stage: &Stage) -> Result<()> {
+    if stage.blueprint.compose_services.is_empty() || input.files.iter().any(|file| file == "-") {
+        bail!(
+            "--write-override needs a Compose file on disk: name it, and pass an export with --machines"
+        );
+    }
+    if Path::new(path).exists() {
+        bail!("--write-override: {path} exists: remove it, or choose another name");
+    }
+    Ok(())
+}
+
+/// Makes all runs, prints their summary and writes their page.
+fn run(stage: &Arc<Stage>, options: &Options, command: &str, html: &Path) -> Result<Rehearsal> {
+    let mut result = super::rehearse(stage, options, command).map_err(Error::msg)?;
+    accept::apply(&stage.blueprint, &mut result);
+    print!("{}", page::summary(&stage.blueprint, &result));
+    write_page(html, &page::html(&stage.blueprint, &result))?;
+    Ok(result)
+}
+
+fn write_page(path: &Path, page: &str) -> Result<()> {
+    write(path, page)?;
+    println!("\nwrote {}: open it in a browser", path.display());
+    Ok(())
 }
 
 /// Prints the figures of one run. Returns its page, and whether all checkers passed.

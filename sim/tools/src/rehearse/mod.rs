@@ -4,6 +4,7 @@
 //! simulation is in the crate `rehearsal`.
 
 pub(crate) mod command;
+mod images;
 
 pub use command::Disk;
 
