@@ -12,6 +12,7 @@ use scheduler::model::{Service, Status};
 use service::status::{Availability, Phase};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use worker_protocol::floating_ip::FloatingIpPhase;
 
 /// Longest time for a step that needs no task to start.
 const STEP_MAX: Duration = Duration::from_secs(60);
@@ -31,11 +32,7 @@ pub(super) async fn build(
         wait_until(cluster, STEP_MAX, || cluster.leader().is_some()).await;
     }
     if let Entrance::FloatingIp { holder } = &stage.entrance {
-        // A drained worker does not get the address.
-        for machine in stage.workers().filter(|machine| machine.name != *holder) {
-            set_availability(cluster, &machine.name, Availability::Drain).await;
-        }
-        floating_ip::add(cluster).await;
+        add_floating_ip(cluster, stage, holder).await?;
     }
     for machine in stage.workers() {
         set_availability(cluster, &machine.name, machine.availability).await;
@@ -102,6 +99,26 @@ async fn start_workers(cluster: &Cluster, stage: &Stage) -> Result<(), String> {
                 .unwrap_or_else(|| "check its name and its labels".to_owned());
             return Err(format!("the worker of {name} cannot join: {why}"));
         }
+    }
+    Ok(())
+}
+
+/// Leaves the other workers drained, which makes them hand the address over to `holder`.
+async fn add_floating_ip(cluster: &Cluster, stage: &Stage, holder: &str) -> Result<(), String> {
+    for machine in stage.workers() {
+        if machine.name != holder {
+            set_availability(cluster, &machine.name, Availability::Drain).await;
+        }
+    }
+    floating_ip::add(cluster).await;
+    let is_held = || {
+        let state = newest(cluster);
+        let wanted = state.fleet.worker(holder).map(|worker| worker.id);
+        let mut addresses = state.fleet.enabled_floating_ips();
+        addresses.any(|ip| ip.holder == wanted && ip.phase == FloatingIpPhase::Active)
+    };
+    if !wait_until(cluster, STEP_MAX, is_held).await {
+        return Err(format!("{holder} does not get the floating IP"));
     }
     Ok(())
 }
