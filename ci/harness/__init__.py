@@ -8,6 +8,7 @@
     network    a LAN of network namespaces, and its faults
     disk       ext4 on a loop device, and its faults
     registry   an image registry, with images made from Debian's packages
+    applications  WordPress and others, with clients that check their writes
     clients    raw HTTP, gRPC and Kafka clients
     measure    CPU time, memory, and result tables
 """

@@ -70,7 +70,7 @@ class Layer:
                     continue
                 self.names.add(path)
                 data = Path(path).read_bytes()
-                self.add(path, data)
+                self.add(path, data, mtime=int(os.path.getmtime(path)))  # Python checks its bytecode.
                 if data.startswith(b"\x7fELF"):
                     needs = subprocess.run(["ldd", path], capture_output=True, text=True).stdout
                     self.copy(*re.findall(r"(/\S+) \(0x", needs))
