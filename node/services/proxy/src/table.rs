@@ -24,7 +24,9 @@ pub const CHECKED_MARK: char = '@';
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
     pub worker: WorkerState,
+    #[serde(default)]
     pub stage: Stage,
+    #[serde(default)]
     pub balancer: Option<api_types::balancer::Balancer>,
     pub services: BTreeMap<ServiceId, Service>,
     /// Loopback ports on which tasks of this machine call services. Each belongs to one task, and
