@@ -82,21 +82,36 @@ pub(crate) async fn run(remote: &Remote, context: &Context) -> Result<CommandOut
         ));
     }
     add_services(&mut blueprint, &services, &tasks, &graph, &images);
-    mark_slower_failover(&mut blueprint, remote).await?;
+    add_gaps(&mut blueprint, &nodes, remote).await?;
 
     let text = blueprint.to_toml();
     Ok(CommandOutput::new(json!({ "toml": text }), text))
 }
 
-/// A rehearsed cluster has the newest feature level and authentication, which this one may lack.
-async fn mark_slower_failover(blueprint: &mut Blueprint, remote: &Remote) -> Result<(), Error> {
+/// A rehearsed cluster has all its machines, the newest feature level and authentication. If this
+/// one lacks any of that, its results are unknown.
+async fn add_gaps(
+    blueprint: &mut Blueprint,
+    nodes: &[NodeInfo],
+    remote: &Remote,
+) -> Result<(), Error> {
     let level = remote
         .call(Call::<ShowCluster>::new())
         .await?
         .0
         .feature_level;
     let auth = remote.call(Call::<ShowAuth>::new()).await?.0.mode;
+    let down = nodes
+        .iter()
+        .filter(|node| matches!(node.status.as_str(), "down" | "unreachable"));
+    let down = BTreeSet::from_iter(down.map(|node| {
+        format!(
+            "{} was down, but is rehearsed as running: repair or remove it, and export again.",
+            node.name
+        )
+    }));
     for service in &mut blueprint.services {
+        service.gaps.extend(down.iter().cloned());
         if level < base::feature_level::V0_2 {
             let gap = "Failover is slower than rehearsed until `seaworthy cluster upgrade`.";
             service.gaps.push(gap.to_owned());
@@ -163,16 +178,9 @@ fn add_machines(
         names.insert(node.name.clone(), machine.name.clone());
     }
 
-    for (status, what) in [
-        ("learner", "Managers that do not vote are left out"),
-        (
-            "down",
-            "These workers were down, but are rehearsed as running",
-        ),
-    ] {
-        let found = nodes.iter().filter(|node| node.status.ends_with(status));
-        blueprint.note_names(what, &Vec::from_iter(found.map(|node| node.name.clone())));
-    }
+    let learners = nodes.iter().filter(|node| node.status.ends_with("learner"));
+    let learners = Vec::from_iter(learners.map(|node| node.name.clone()));
+    blueprint.note_names("Managers that do not vote are left out", &learners);
     let shared = machines.iter().filter(|(_, host)| {
         host.is_some() && machines.iter().filter(|(_, other)| other == host).count() > 1
     });
