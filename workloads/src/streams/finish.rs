@@ -32,6 +32,9 @@ pub struct FinalPartition {
     pub batches: Vec<(Header, bool)>,
 }
 
+/// Consecutive failures of remote storage that one attempt to read tolerates.
+const REMOTE_RETRIES_MAX: u32 = 3;
+
 impl FinalPartition {
     pub fn new(place: &TopicPartition) -> Self {
         FinalPartition {
@@ -51,6 +54,7 @@ impl FinalPartition {
         if place.is_compacted() {
             *self = FinalPartition::new(place);
         }
+        let mut retries = 0;
         loop {
             let Fetcher {
                 client, recorder, ..
@@ -71,6 +75,15 @@ impl FinalPartition {
                 self.end = start;
                 continue;
             }
+            // Remote storage keeps failing now and then. The pauses between the caller's attempts
+            // grow, so one attempt for each failure would never get through a long log.
+            if response.error_code == ErrorCode::ReplicaNotAvailable.number()
+                && retries < REMOTE_RETRIES_MAX
+            {
+                retries += 1;
+                continue;
+            }
+            retries = 0;
             self.records.extend(fetched.records);
             for batch in &fetched.batches {
                 self.end = batch.header.next_offset();
