@@ -16,6 +16,9 @@ use service::spec::Amounts;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Most other services that one choice considers. It bounds the cost of a huge stack.
+const COMPARED_MAX: usize = 100;
+
 /// How well a worker suits the stack of a task. Lower is better, and earlier fields decide.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
@@ -41,6 +44,7 @@ impl<'a> Affinity<'a> {
         services.retain(|service| !service.removing);
         let graph = Graph::new(services.iter().map(|service| &*service.current.spec));
         services.retain(|service| service.current.spec.is_on_one_worker());
+        services.sort_by_key(|service| (service.current.spec.volumes.is_empty(), service.id));
         Affinity {
             view,
             services,
@@ -59,9 +63,10 @@ impl<'a> Affinity<'a> {
             return BTreeMap::new();
         };
         let peers = self.graph.peers(&own.current.spec.name);
-        let mut others = self.services.clone();
-        others
-            .retain(|other| other.id != id && self.graph.peers(&other.current.spec.name) == peers);
+        let others = self.services.iter().copied().filter(|other| {
+            other.id != id && self.graph.peers(&other.current.spec.name).first() == peers.first()
+        });
+        let others = Vec::from_iter(others.take(COMPARED_MAX));
         if peers.is_empty() {
             return self.together(own, &others, usage, workers);
         }
