@@ -3,6 +3,7 @@
 import contextlib
 import os
 import signal
+import socket
 import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
@@ -136,12 +137,33 @@ def test_maintenance_and_the_loss_of_all_managers_fail_no_request(web):
         send_signal(machine, b"server", signal.SIGCONT)
 
 
+@pytest.mark.parametrize("address", [V4, V6])
+def test_a_slow_request_survives_a_planned_move(web, address):
+    ip("address replace fd00:5ea::fe/64 dev lan nodad")
+    for machine in web:
+        add_ipv6(machine)
+    first = web[web.json(f"floating-ip add {address}")["holder"]]
+    # httpd has no graceful shutdown, so its task is elsewhere.
+    web.cli(f"service update s-web --constraint 'node.name != {first.name}' --replicas 1 --wait")
+    with no_failed_request(address), socket.create_connection((address, 8080), 10) as slow:
+        slow.sendall(b"GET / HTTP/1.0\r\n")
+        first.quit()
+        until("the next holder", lambda: len(holders(web, address)) == 2, 10)
+        time.sleep(4)
+        ip(f"neighbour flush to {address}")
+        time.sleep(1)
+        slow.sendall(b"\r\n")
+        with slow.makefile() as response:
+            assert response.read().endswith("hello")
+    until("the machine has stopped", lambda: not first.is_running())
+
+
 def test_it_leaves_a_machine_whose_proxy_cannot_start(web):
     web.cli(f"floating-ip add {V4}")
     first = settled(web, V4)
-    (socket,) = first.data.glob("worker/proxy.sock")
-    socket.unlink()  # The proxy exits, and the next one cannot listen.
-    socket.mkdir()
+    control = first.data / "worker/proxy.sock"
+    control.unlink()  # The proxy exits, and the next one cannot listen.
+    control.mkdir()
     settled(web, V4, unlike=first)
     web.cli("floating-ip ls", "its proxy does not run")
 

@@ -126,6 +126,15 @@ impl Addresses for Kernel {
         Box::pin(async { Ok(()) })
     }
 
+    fn forward<'a>(&'a self, _: &'a FloatingIp) -> Outcome<'a, ()> {
+        self.network.forward_floating(&self.host);
+        Box::pin(async { Ok(()) })
+    }
+
+    fn drain<'a>(&'a self, _: &'a FloatingIp) -> Outcome<'a, bool> {
+        Box::pin(async move { Ok(self.network.has_floating_connections(&self.host)) })
+    }
+
     fn remove<'a>(&'a self, _: &'a FloatingIp) -> Outcome<'a, ()> {
         self.network.remove_floating(&self.host);
         Box::pin(async { Ok(()) })

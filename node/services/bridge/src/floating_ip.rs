@@ -3,6 +3,7 @@
 //! An address is added with a full-length prefix, and as deprecated. So the kernel never chooses it
 //! as a source address, and a worker can tell it from one that the operator has configured.
 
+use crate::handover_rules as rules;
 use crate::host::Host;
 use crate::neighbours::{Interfaces, Link};
 use crate::supervisor::Supervisor;
@@ -15,13 +16,13 @@ use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Mutex;
 use std::time::Duration;
-use worker::floating_ip::{Addresses, LIFETIME, Outcome, PAUSE_MAX};
+use worker::floating_ip::{Addresses, LIFETIME, Outcome};
 use worker_protocol::floating_ip::FloatingIp;
 
 /// API callers only choose among the programs that root has installed here.
 const HOOKS: &str = "/etc/seaworthy/floating-ip.d";
-const PROBES: usize = 3;
-const PROBE_WAIT: Duration = Duration::from_millis(150);
+const PROBES: usize = 5;
+const PROBE_WAIT: Duration = Duration::from_millis(90);
 
 pub(crate) struct KernelAddresses {
     pub(crate) clock: Clock,
@@ -29,6 +30,8 @@ pub(crate) struct KernelAddresses {
     pub(crate) proxy: Supervisor,
     /// By this process.
     pub(crate) added: Mutex<BTreeSet<IpAddr>>,
+    /// Those that this process has paused, and perhaps hidden.
+    pub(crate) leaving: Mutex<BTreeSet<IpAddr>>,
 }
 
 impl KernelAddresses {
@@ -40,6 +43,26 @@ impl KernelAddresses {
         let line = format!("ip -oneline address show to {address} deprecated");
         let listed = self.host.run(&line, "").await?;
         Ok(listed.contains(&IpNet::from(address).to_string()))
+    }
+
+    async fn responder(&self, link: &Link) -> Result<Option<[u8; 6]>, String> {
+        let socket = link.open().map_err(cannot_send)?;
+        for _ in 0..PROBES {
+            link.probe(&socket).map_err(cannot_send)?;
+            self.clock.sleep(PROBE_WAIT).await;
+            if let Some(mac) = link.responder(&socket) {
+                return Ok(Some(mac));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn remove_rules(&self, address: IpAddr) {
+        lock(&self.leaving).remove(&address);
+        for family in rules::FAMILIES {
+            let script = format!("delete {}", rules::name(family, address));
+            self.host.nft(&script).await.ok(); // It exists only after a planned move.
+        }
     }
 
     async fn hook_path(&self, name: &str) -> Result<String, String> {
@@ -74,20 +97,16 @@ impl Addresses for KernelAddresses {
     fn probe<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, bool> {
         Box::pin(async move {
             let link = link(ip.address)?;
-            let socket = link.open().map_err(cannot_send)?;
-            for _ in 0..PROBES {
-                link.probe(&socket).map_err(cannot_send)?;
-                self.clock.sleep(PROBE_WAIT).await;
-                if link.has_response(&socket) {
-                    return Ok(true);
-                }
-            }
-            Ok(false)
+            Ok(self.responder(&link).await?.is_some())
         })
     }
 
     fn add<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()> {
         Box::pin(async move {
+            let is_back = lock(&self.leaving).contains(&ip.address);
+            if is_back {
+                self.remove_rules(ip.address).await;
+            }
             let device = match ip.hook {
                 Some(_) => "lo".to_owned(),
                 None => link(ip.address)?.name,
@@ -127,25 +146,34 @@ impl Addresses for KernelAddresses {
     }
 
     fn pause<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()> {
+        lock(&self.leaving).insert(ip.address);
+        Box::pin(async move { self.host.nft(&rules::pause(ip.address)).await })
+    }
+
+    fn forward<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()> {
         Box::pin(async move {
-            let (address, table, seconds) = (ip.address, table(ip.address), PAUSE_MAX.as_secs());
-            let (family, kind) = if address.is_ipv4() {
-                ("ip", "ipv4_addr")
-            } else {
-                ("ip6", "ipv6_addr")
-            };
-            let script = format!(
-                "add {table}
-delete {table}
-{table} {{
-  set paused {{ type {kind}; flags timeout; elements = {{ {address} timeout {seconds}s }}; }}
-  chain pause {{
-    type filter hook prerouting priority -300;
-    {family} daddr @paused tcp flags & (syn | ack) == syn drop
-  }}
-}}"
-            );
+            let link = link(ip.address)?;
+            let previous = self
+                .responder(&link)
+                .await?
+                .ok_or("the previous holder does not respond")?;
+            let script = rules::forward(ip.address, &link.name, link.mac(), previous);
             self.host.nft(&script).await
+        })
+    }
+
+    fn drain<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, bool> {
+        Box::pin(async move {
+            if let Err(why) = self.host.nft(&rules::hide(ip.address)).await {
+                // Two visible holders would break new connections, too.
+                tracing::warn!(%why, "cannot drain a floating IP");
+                return Ok(false);
+            }
+            let line = format!(
+                "ss -Htn state connected exclude time-wait src [{}]",
+                ip.address
+            );
+            Ok(!self.host.run(&line, "").await?.trim().is_empty())
         })
     }
 
@@ -157,8 +185,7 @@ delete {table}
             {
                 let line = format!("ip address delete {} dev {device}", IpNet::from(ip.address));
                 self.host.run(&line, "").await?;
-                let script = format!("delete {}", table(ip.address));
-                self.host.nft(&script).await.ok(); // It exists only after a pause.
+                self.remove_rules(ip.address).await;
             }
             lock(&self.added).remove(&ip.address);
             Ok(())
@@ -169,10 +196,6 @@ delete {table}
 fn link(address: IpAddr) -> Result<Link, String> {
     let found = Interfaces::read()?.link(address);
     found.ok_or_else(|| "the address is not a host address on any of its subnets".to_owned())
-}
-
-fn table(address: IpAddr) -> String {
-    format!("table inet floating_ip_{address}").replace(['.', ':'], "_")
 }
 
 fn cannot_send(error: io::Error) -> String {

@@ -21,7 +21,7 @@
 //! protocol; in the worker `supervisor`, with `proxy_client`; in the process itself
 //! `proxy_process`, with `gateway`, `handshake`, `names` and `dns`, the servers for containers, and
 //! `relay` for UDP, with `sessions`, `resolver`, `datagrams`, `conntrack` and `netlink`; `tunnels`,
-//! for other workers. Addresses that move: `floating_ip`, with `neighbours`.
+//! for other workers. Addresses that move: `floating_ip`, with `neighbours` and `handover_rules`.
 //!
 //! The simulator does not link this crate: it uses sockets and processes directly. Not supported:
 //! IPv6 in containers.
@@ -33,6 +33,7 @@ pub mod dns;
 mod firewall;
 mod floating_ip;
 mod gateway;
+mod handover_rules;
 mod handshake;
 mod host;
 mod host_ports;

@@ -110,28 +110,32 @@ impl Link {
         }
     }
 
-    /// Whether another host has claimed the address since the socket was opened.
-    pub(crate) fn has_response(&self, mut socket: &Socket) -> bool {
-        let packets = std::iter::from_fn(|| {
+    /// The MAC address of another host that has claimed the address since the socket was opened.
+    pub(crate) fn responder(&self, mut socket: &Socket) -> Option<[u8; 6]> {
+        for _ in 0..PACKETS_MAX {
             let mut packet = [0u8; 32];
-            socket.read(&mut packet).ok().map(|length| (packet, length))
-        });
-        packets
-            .take(PACKETS_MAX)
-            .any(|(packet, length)| match self.address {
-                IpAddr::V4(address) => {
-                    packet[..length].get(28..32) == Some(&address.octets()[..])
-                        && self.own_macs.iter().all(|mac| packet[22..28] != mac[..])
-                }
-                IpAddr::V6(address) => {
-                    packet[0] == ADVERTISEMENT
-                        && packet[..length].get(8..24) == Some(&address.octets()[..])
-                }
-            })
+            let length = socket.read(&mut packet).ok()?;
+            let (is_claim, mac) = match self.address {
+                IpAddr::V4(address) => (packet[28..32] == address.octets(), &packet[22..28]),
+                IpAddr::V6(address) => (
+                    packet[0] == ADVERTISEMENT && packet[8..24] == address.octets(),
+                    &packet[26..32],
+                ),
+            };
+            if length == packet.len() && is_claim && self.own_macs.iter().all(|own| own[..] != *mac)
+            {
+                return mac.try_into().ok();
+            }
+        }
+        None
+    }
+
+    pub(crate) fn mac(&self) -> [u8; 6] {
+        self.hardware.addr().unwrap_or_default()
     }
 
     fn send_arp(&self, socket: &Socket, sender: Ipv4Addr, target: Ipv4Addr) -> io::Result<()> {
-        let mac = self.hardware.addr().unwrap_or_default();
+        let mac = self.mac();
         let mut frame = vec![0xff_u8; 6];
         frame.extend(mac);
         frame.extend(ETHERTYPE_ARP.to_be_bytes());
@@ -160,7 +164,7 @@ impl Link {
         let mut message = vec![kind, 0, 0, 0, flags, 0, 0, 0];
         message.extend(target.octets());
         message.extend([option, 1]);
-        message.extend(self.hardware.addr().unwrap_or_default());
+        message.extend(self.mac());
         let to = SocketAddrV6::new(to, 0, 0, self.hardware.ifindex() as u32);
         socket.send_to(&message, &to.into()).map(drop)
     }

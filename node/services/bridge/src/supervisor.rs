@@ -265,6 +265,7 @@ impl ProxyHandle for Supervisor {
             host: Host::new(env, &self.0.options.dir),
             proxy: self.clone(),
             added: Mutex::default(),
+            leaving: Mutex::default(),
         }))
     }
 

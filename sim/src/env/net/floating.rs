@@ -18,6 +18,8 @@ pub(super) struct Floating {
     pub(super) holders: BTreeMap<HostId, Duration>,
     /// The hosts that drop its SYNs, and until when.
     pub(super) paused: BTreeMap<HostId, Duration>,
+    /// The host whose next announcement leaves open connections with the previous holder.
+    forwarder: Option<HostId>,
     /// The entry in the router's cache.
     pub(super) target: Option<HostId>,
 }
@@ -27,6 +29,7 @@ impl Network {
         self.on_host(host, |core, host| {
             let until = core.now() + lifetime;
             core.floating.holders.insert(host, until);
+            core.floating.paused.remove(&host);
         });
     }
 
@@ -38,29 +41,41 @@ impl Network {
     }
 
     pub fn remove_floating(&self, host: &str) {
-        self.on_host(host, Core::remove_floating);
+        self.on_host(host, |core, host| {
+            core.remove_floating(host);
+            if core.floating.target != Some(host) {
+                core.reset_floating(host);
+            }
+        });
     }
 
-    /// Returns whether the address has moved, which resets its connections.
+    pub fn forward_floating(&self, host: &str) {
+        self.on_host(host, |core, host| core.floating.forwarder = Some(host));
+    }
+
+    pub fn has_floating_connections(&self, host: &str) -> bool {
+        self.on_host(host, |core, host| {
+            !core.floating_connections(host).is_empty()
+        })
+    }
+
+    /// Returns whether the address has moved.
     pub fn announce_floating(&self, host: &str, router: &str) -> bool {
         self.on_pair(host, router, |core, host, router| {
-            if core.blocked(host, router)
-                || core
-                    .floating
-                    .target
-                    .replace(host)
-                    .is_none_or(|old| old == host)
-            {
+            if core.blocked(host, router) {
                 return false;
             }
-            let broken = core.conns.iter().filter(|(_, conn)| {
-                conn.dial.is_floating && matches!(conn.dial.outcome, Some(Ok(())))
-            });
-            let broken: Vec<ConnId> = broken.map(|(id, _)| id).collect();
-            for id in broken {
-                for side in [Side::Caller, Side::Callee] {
-                    core.fail(id, side, ErrorKind::ConnectionReset);
-                }
+            let is_forwarded = core.floating.forwarder.take() == Some(host);
+            let Some(previous) = core
+                .floating
+                .target
+                .replace(host)
+                .filter(|old| *old != host)
+            else {
+                return false;
+            };
+            if !is_forwarded {
+                core.reset_floating(previous);
             }
             true
         })
@@ -83,6 +98,23 @@ impl Network {
 }
 
 impl Core {
+    fn floating_connections(&self, host: HostId) -> Vec<ConnId> {
+        let open = self.conns.iter().filter(|(_, conn)| {
+            conn.dial.is_floating
+                && conn.host(Side::Callee) == host
+                && matches!(conn.dial.outcome, Some(Ok(())))
+        });
+        open.map(|(id, _)| id).collect()
+    }
+
+    fn reset_floating(&mut self, host: HostId) {
+        for id in self.floating_connections(host) {
+            for side in [Side::Caller, Side::Callee] {
+                self.fail(id, side, ErrorKind::ConnectionReset);
+            }
+        }
+    }
+
     pub(super) fn remove_floating(&mut self, host: HostId) {
         self.floating.holders.remove(&host);
         self.floating.paused.remove(&host);

@@ -5,6 +5,7 @@
 //! Otherwise it probes first, and yields to whoever responds. That keeps the address up without
 //! managers, and keeps a former holder from stealing it.
 
+use super::DRAIN_MAX;
 use base::types::WorkerId;
 use rt::Instant;
 use std::time::Duration;
@@ -22,8 +23,9 @@ const CONTACT_MAX: Duration = Duration::from_secs(3);
 const CATCH_UP: Duration = Duration::from_secs(10);
 /// How long a check may fail, as during a restart of the proxy.
 const FAILURE_GRACE: Duration = Duration::from_secs(3);
-/// Time for the previous holder to finish its requests. Clients repeat a SYN after one second.
-const HANDOVER_DELAY: Duration = Duration::from_millis(800);
+/// Time for short requests to end, in case the next holder cannot forward them, as in a cloud.
+/// Clients repeat a SYN after one second.
+const HANDOVER_DELAY: Duration = Duration::from_millis(700);
 /// Longer than a hook may run. Also the pause after a failure.
 const TAKEOVER_MAX: Duration = Duration::from_secs(25);
 
@@ -33,6 +35,8 @@ pub(super) enum Action {
     Claim,
     /// The same, unless another host responds at the address: then remove it.
     ClaimIfFree,
+    /// Claim it, and leave the open connections to the previous holder.
+    TakeOver,
     /// Add or renew the address silently.
     Renew,
     /// The same, unless another host responds. An announcement could reach clients whose new
@@ -40,6 +44,8 @@ pub(super) enum Action {
     RenewIfFree,
     /// Let new connections wait for the next holder.
     Pause,
+    /// Release the address unless it has open connections.
+    Drain,
     Release,
 }
 
@@ -136,6 +142,9 @@ impl Decision {
         if ip.hook.is_some() {
             return Some(self.hook_action(ip, is_just_chosen, now));
         }
+        if is_just_chosen && ip.phase == Phase::Handover && !self.is_holding() {
+            return Some(Action::TakeOver);
+        }
         let is_moving = matches!(ip.phase, Phase::Handover | Phase::Failover);
         Some(if is_just_chosen && is_moving {
             Action::Claim
@@ -165,6 +174,10 @@ impl Decision {
             let paused = std::mem::replace(&mut self.paused_generation, ip.generation);
             return (paused != ip.generation).then_some(Action::Pause);
         }
+        let is_forwarded = ip.hook.is_none() && self.paused_generation == ip.generation;
+        if is_forwarded && self.is_holding() && now.since(self.generation.1) < DRAIN_MAX {
+            return Some(Action::Drain);
+        }
         (self.status != Some(AddressStatus::Ready)).then_some(Action::Release)
     }
 
@@ -179,14 +192,18 @@ impl Decision {
         let first_claim = self.first_claim(ip);
         match result {
             Ok(status) => self.status = Some(status),
-            // Neither is a reason to move an address that works.
-            Err(_) if action == Action::Pause => {}
+            // None of these is a reason to move an address that works.
+            Err(_) if matches!(action, Action::Pause | Action::Drain) => {}
             Err(_) if action == Action::Claim && ip.hook.is_some() && first_claim.is_some() => {}
             Err(why) => {
                 (self.status, self.problem) = (None, Some((why, now.plus(TAKEOVER_MAX))));
             }
         }
-        if matches!(action, Action::Claim | Action::ClaimIfFree) && self.is_holding() {
+        if matches!(
+            action,
+            Action::Claim | Action::ClaimIfFree | Action::TakeOver
+        ) && self.is_holding()
+        {
             self.claimed = Some((ip.generation, first_claim.unwrap_or(now)));
             self.last_claim = now;
         }
@@ -284,7 +301,8 @@ mod tests {
         assert_eq!(step(&mut decision, &ip, 11), Some(Pause));
         assert_eq!(step(&mut decision, &ip, 12), None);
         ip.phase = Phase::Active;
-        assert_eq!(step(&mut decision, &ip, 13), Some(Release));
+        assert_eq!(step(&mut decision, &ip, 13), Some(Action::Drain));
+        assert_eq!(step(&mut decision, &ip, 30), Some(Release));
     }
 
     #[test]

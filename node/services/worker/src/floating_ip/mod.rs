@@ -21,6 +21,8 @@ use worker_protocol::floating_ip::{AddressStatus, FloatingIp};
 /// The kernel removes an address that is not renewed for this time. So it outlasts a restart of the
 /// worker, but disappears soon after a dead worker has been marked down and replaced.
 pub const LIFETIME: Duration = Duration::from_secs(40);
+/// How long a previous holder keeps its connections after a planned move.
+pub const DRAIN_MAX: Duration = Duration::from_secs(15);
 /// See [`Addresses::pause`].
 pub const PAUSE_MAX: Duration = Duration::from_secs(3);
 
@@ -44,6 +46,14 @@ pub trait Addresses: Send + Sync {
     /// Drops the SYNs of new connections, for [`PAUSE_MAX`] or until the address is removed.
     /// Clients repeat them and reach the next holder, while the move would have reset a connection.
     fn pause<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()>;
+
+    /// For [`DRAIN_MAX`], passes the packets of connections that did not begin on this machine on
+    /// to the host that has the address now.
+    fn forward<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()>;
+
+    /// Hides the address from neighbours until it is added again. Returns whether it has open
+    /// connections.
+    fn drain<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, bool>;
 
     /// Removes the address, if a worker has added it.
     fn remove<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()>;
@@ -134,7 +144,8 @@ impl FloatingIps {
             decision.checked(checked, now);
             if let Some(action) = decision.step(&ip, own, heard, now) {
                 let result = self.carry_out(&ip, action).await;
-                self.set_moving(&ip, action == Action::Pause);
+                let is_leaving = matches!(action, Action::Pause | Action::Drain);
+                self.set_moving(&ip, is_leaving && result != Ok(AddressStatus::Ready));
                 if let Err(why) = &result {
                     tracing::warn!(address = %ip.address, ?action, %why, "cannot change a floating IP");
                 }
@@ -162,14 +173,22 @@ impl FloatingIps {
             self.addresses.remove(ip).await?;
             return Ok(AddressStatus::InUse);
         }
+        if action == Action::TakeOver
+            && let Err(why) = self.addresses.forward(ip).await
+        {
+            tracing::warn!(address = %ip.address, %why, "open connections will be reset");
+        }
+        if action == Action::Drain && self.addresses.drain(ip).await? {
+            return Ok(AddressStatus::Holding);
+        }
         match action {
-            Action::Claim | Action::ClaimIfFree => {
+            Action::Claim | Action::ClaimIfFree | Action::TakeOver => {
                 self.addresses.add(ip).await?;
                 self.addresses.announce(ip).await?;
             }
             Action::Renew | Action::RenewIfFree => self.addresses.add(ip).await?,
             Action::Pause => self.addresses.pause(ip).await?,
-            Action::Release => {
+            Action::Drain | Action::Release => {
                 self.addresses.remove(ip).await?;
                 return Ok(AddressStatus::Ready);
             }
