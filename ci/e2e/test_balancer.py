@@ -10,7 +10,10 @@ from harness import expect, registry, until
 from harness.network import GATEWAY, SUBNET
 
 NGINX = """user root; daemon off; error_log stderr; events {}
-http { access_log off; server { listen 80; return 200 "[$http_x_forwarded_for $http_x_forwarded_proto]"; } }"""
+http { access_log off; server {
+    location / { return 200 "[$http_x_forwarded_for $http_x_forwarded_proto]"; }
+    location /slow { limit_rate 200; return 200 "%s"; }
+} }""" % ("x" * 900)
 STACK = "name: s\nservices: {web: {image: 'origin:1', ports: ['8080:80'], x-routes: ['*=80', '*:8081=80']}}"
 # By HAProxy's port: its settings, the machines' port, and their options.
 LISTENERS = {
@@ -23,7 +26,7 @@ LISTENERS = {
 
 def deploy(cluster):
     layer = registry.Layer().copy("/usr/sbin/nginx").dirs("var/lib/nginx").add("etc/nginx/nginx.conf", NGINX)
-    registry.push("library/origin:1", layer, Cmd=["/usr/sbin/nginx"], StopSignal="SIGQUIT")
+    registry.push("library/origin:1", layer, Cmd=["/usr/sbin/nginx"])  # SIGTERM drops its open requests.
     cluster.apply(STACK)
 
 
@@ -44,14 +47,14 @@ def haproxy(cluster):
 
 
 def reboot_under_load(machine, host, routes, published):
-    """Sends POSTs without retries. Connections to routes are kept alive."""
+    """Sends POSTs without retries. Connections to routes are kept alive. Slow responses take 5 s."""
     done, results = threading.Event(), []
 
-    def send(port):
+    def send(port, path="/"):
         connection = http.client.HTTPConnection(host, port, timeout=20)
         while not done.wait(0.05):
             try:
-                connection.request("POST", "/", headers={"Connection": "close"} if port == published else {})
+                connection.request("POST", path, headers={"Connection": "close"} if port == published else {})
                 response = connection.getresponse()
                 response.read()
                 results.append((port, response.status))
@@ -60,6 +63,7 @@ def reboot_under_load(machine, host, routes, published):
                 connection.close()
 
     clients = [threading.Thread(target=send, args=[port]) for port in [*routes * 3, published]]
+    clients += [threading.Thread(target=send, args=[port, "/slow"]) for port in (routes[0], published)]
     for client in clients:
         client.start()
     try:

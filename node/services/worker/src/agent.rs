@@ -93,6 +93,8 @@ impl WorkerTime {
 /// A request to the loop.
 pub(crate) enum Request {
     Status(oneshot::Sender<Status>),
+    /// See [`Input::Handover`].
+    Handover,
     /// Stop the tasks that cannot run without the worker. The answer is the number of tasks that
     /// have not ended, and how long the last of them may still take.
     Shutdown(Shutdown, oneshot::Sender<(usize, Duration)>),
@@ -656,6 +658,7 @@ impl Agent {
     fn handle_request(&mut self, request: Request) {
         let reply = match request {
             Request::Status(reply) => reply,
+            Request::Handover => return self.step(Input::Handover),
             Request::Shutdown(shutdown, reply) => {
                 // The caller may have stopped waiting.
                 reply.send(self.shut_down(shutdown)).ok();

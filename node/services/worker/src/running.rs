@@ -492,6 +492,7 @@ impl RunningWorker {
         if !status.is_some_and(|status| status.connection.registered) {
             return;
         }
+        self.handle.0.send(Request::Handover).await.ok(); // The loop may have ended.
         let mut responses = self.outbox.tasks_left.subscribe();
         let mut last_response = self.clock.now();
         let deadline = last_response.plus(limit);

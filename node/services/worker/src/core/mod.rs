@@ -259,6 +259,10 @@ impl Worker {
                 input => self.step_task(id, input, now_ms, &mut effects),
             },
             Input::OrphanEnded { task, attempt } => self.orphan_gone(task, attempt, &mut effects),
+            Input::Handover => {
+                // Replicas move one after the other, and the last ones must still have time.
+                self.timing.long_drain_until_ms = now_ms + service::status::HANDOVER_MS_MAX / 2;
+            }
             Input::Shutdown(shutdown) => {
                 self.shutdown = Some(shutdown);
                 for id in self.ids() {

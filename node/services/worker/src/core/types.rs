@@ -115,6 +115,8 @@ pub enum Input {
     /// The worker is shutting down. Tasks that need a lease cannot run without it: they
     /// are stopped now and start again after the worker's restart.
     Shutdown(Shutdown),
+    /// The machine is about to shut down, and its tasks move to other workers.
+    Handover,
     /// An orphan has ended, with all processes that it started.
     OrphanEnded {
         task: TaskId,

@@ -181,7 +181,7 @@ impl Task {
         // Proxies on other workers may still send connections to the task.
         let drain_ms = match cause {
             StopCause::Requested if self.is_serving() && !self.assignment.ports.is_empty() => {
-                timing.drain_ms
+                timing.drain_ms_of(&self.assignment.spec, now_ms)
             }
             _ => 0,
         };

@@ -417,6 +417,10 @@ impl Task {
         } = &mut self.phase
         {
             *kill_at_ms = (*kill_at_ms).min(now_ms.saturating_add(grace_max_ms));
+            if signal_at_ms.is_some() {
+                let grace_ms = self.assignment.spec.stop_grace_ms;
+                *kill_at_ms = (*kill_at_ms).min(now_ms.saturating_add(grace_ms));
+            }
             *signal_at_ms = signal_at_ms.map(|_| now_ms);
         }
     }

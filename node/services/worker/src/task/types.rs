@@ -24,6 +24,9 @@ pub struct Timing {
     pub probe_ms: u64,
     /// Time between taking a task out of the proxies and its stop signal.
     pub drain_ms: u64,
+    /// Until this time, that is longer for a task that has a replacement: see
+    /// [`Timing::drain_ms_of`].
+    pub long_drain_until_ms: u64,
     /// Pause before a process that survived a kill is killed again.
     pub kill_retry_ms: u64,
 }
@@ -37,7 +40,21 @@ impl Timing {
             lease_grace_max_ms: millis(knobs.worker_lease_grace_max),
             probe_ms: millis(knobs.worker_probe),
             drain_ms: millis(knobs.worker_drain),
+            long_drain_until_ms: 0,
             kill_retry_ms: millis(knobs.worker_kill_retry),
+        }
+    }
+
+    /// Many programs drop their open requests on the stop signal. Before a reboot, a task whose
+    /// replacement already serves gets ten times as long to finish them.
+    pub fn drain_ms_of(&self, spec: &service::Spec, now_ms: u64) -> u64 {
+        let update = &spec.update;
+        let starts_first =
+            update.start_first_on_shutdown || update.order == service::spec::Order::StartFirst;
+        if now_ms < self.long_drain_until_ms && starts_first && spec.may_overlap() {
+            10 * self.drain_ms
+        } else {
+            self.drain_ms
         }
     }
 }
