@@ -1,5 +1,6 @@
 """The tasks of a machine that is gone are replaced early, and only those."""
 
+import re
 import time
 
 from harness import expect, registry, shell, until
@@ -49,10 +50,11 @@ def test_a_cut_link_or_a_stopped_process_replaces_nothing(cluster):
 def test_the_watchdog_ends_a_short_lease_before_the_replacement_starts(cluster):
     home, (other, _) = deploy(cluster, "lease: 10s")
     expect("hello", f"curl -sS -m 5 {other.address}:8080", 30)
-    # The machine has its own PID namespace, whose oldest such process is the worker.
-    home.inside("pgrep -x httpd && kill -STOP $(pgrep -o seaworthy)")
+    worker = re.search(r"pid=(\d+)", home.inside("ss -Hltnp sport = :8201"))[1]
+    home.inside(f"pgrep -x httpd && kill -STOP {worker}")
     home.host.unplug()
     assert 8 < downtime(other) < 25
-    home.inside("! pgrep -x -r R,S httpd && kill -CONT $(pgrep -o seaworthy)")
+    assert "stopping a task" not in home.log(), "the worker was not frozen"
+    home.inside(f"! pgrep -x -r R,S httpd && kill -CONT {worker}")
     home.host.heal()
     other.cli("events", "node.reachable", 30)
