@@ -21,7 +21,7 @@ services:
   app:
     image: redis:alpine
     command: [sh, -c, 'while :; do redis-cli -h db blpop jobs 0; sleep 0.2; done']
-    stop_signal: SIGKILL
+    stop_grace_period: 1s
     deploy: {placement: {constraints: [node.hostname == m1]}}
 """
 
@@ -94,10 +94,11 @@ def test_both_ends_are_reset_after_a_power_loss(machines):
         pooled.recv(1)
 
 
-def test_a_worker_that_is_down_keeps_its_connections_until_its_proxy_freezes(machines):
+def test_a_worker_that_is_down_keeps_its_connections_until_its_proxy_freezes(machines, request):
     m1, m2, _ = machines
     before = waiting(m2)
     pooled = connect(m1)
+    request.addfinalizer(lambda: signal_all(m2, signal.SIGCONT))
     signal_all(m2, signal.SIGSTOP, spared=["seaworthy-proxy"])
     m1.cli("node ls", prints="down", seconds=90)
     time.sleep(6)
@@ -106,4 +107,3 @@ def test_a_worker_that_is_down_keeps_its_connections_until_its_proxy_freezes(mac
     with pytest.raises(ConnectionResetError):
         ask(pooled)
     m1.cli("service logs s-app", prints="reset by peer", seconds=30)
-    m2.power_off()
