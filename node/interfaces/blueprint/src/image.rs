@@ -54,6 +54,12 @@ impl Inspection {
         );
         let all = BTreeSet::from_iter(specs.iter().filter_map(|spec| spec.image.clone()));
         let mut found = inspect(&(&all - &built));
+        for why in found.errors.values_mut() {
+            // Offline, each service has the same long chain of causes. Its ends are enough.
+            if let [first, _, .., last] = Vec::from_iter(why.split(": "))[..] {
+                *why = format!("{first}: {last}");
+            }
+        }
         let why = "only `seaworthy apply` builds it";
         found.errors.extend(Inspection::failed(&built, why).errors);
         for spec in specs.iter_mut().filter(|spec| spec.stack.is_some()) {

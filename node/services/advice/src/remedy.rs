@@ -36,6 +36,8 @@ pub enum Remedy {
     TopicReplicas,
     TopicRebalance,
     Lease,
+    /// One of several services that stand in for each other, such as three brokers.
+    Peer,
     Placement(Placement),
     /// A second replica is not known to be safe.
     SingleReplica(State),
@@ -82,6 +84,8 @@ impl Remedy {
         let has_volumes = !spec.volumes.is_empty();
         let remedy = if state.is_split(spec) {
             Remedy::SeparateData
+        } else if is_single && !may_scale && spec.placement.peer_group.is_some() {
+            Remedy::Peer
         } else if !paths.is_empty() {
             Remedy::Tmpfs(paths)
         } else if spec.common_volumes().next().is_some() || (has_volumes && is_single && !may_scale)

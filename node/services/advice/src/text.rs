@@ -33,7 +33,7 @@ impl Remedy {
             ),
             Remedy::SingleReplica(_) => Advice::new(
                 format!("Accept the failover time of {who}"),
-                "A replacement starts empty. Do not scale it: each replica would have its own data.",
+                "Do not scale it: each replica would have its own data.",
             ),
             Remedy::Tmpfs(paths) => Advice::new(
                 format!("Give {who} a tmpfs, if it is only a cache"),
@@ -75,6 +75,11 @@ impl Remedy {
                 "The volumes of all replicas are on one machine, or in one zone.",
             )
             .run("volume move VOLUME NODE"),
+            Remedy::Peer => Advice::new(
+                format!("Check that the peers of {who} take over"),
+                "Peers must run on different machines, and replicate their data to each other. If \
+                 they do, accept the outage of each.",
+            ),
             Remedy::Lease => Advice::new(
                 format!("Accept the outage of {who}"),
                 "Its lease ensures that it never runs twice. So it stops without the managers, and \
