@@ -7,6 +7,7 @@ use base::types::TaskId;
 use proxy::Table;
 use rt::net::BoxFuture;
 use scenarios::{Failure, failure};
+use scheduler::model::{Status, Task};
 use service::Spec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -133,12 +134,28 @@ pub(crate) fn check_changes(cluster: &Cluster, host: &str) {
     for service in fleet.view.services.values() {
         let spec = &service.current.spec;
         if !service.removing && spec.is_reachable() {
+            // A task that was given up early is a last resort until its worker is down.
+            let has_none = !fleet
+                .view
+                .tasks
+                .of_service(service.id)
+                .any(Task::is_available);
+            let is_last_resort = |task: &Task| {
+                let worker = task.worker.and_then(|id| fleet.view.workers.get(&id));
+                has_none
+                    && worker.is_some_and(|worker| worker.status == Status::Ready)
+                    && Task {
+                        lost_ms: None,
+                        ..task.clone()
+                    }
+                    .is_available()
+            };
             // Tasks of other workloads may have no ports.
             let tasks = fleet.view.tasks.of_service(service.id);
             let tasks = tasks.filter(|task| {
                 let details = fleet.task_details.get(&task.id);
                 is_own(&spec.name)
-                    && task.is_available()
+                    && (task.is_available() || is_last_resort(task))
                     && details.is_some_and(|details| !details.ports.is_empty())
             });
             expected.insert(service.id, BTreeSet::from_iter(tasks.map(|task| task.id)));
