@@ -44,6 +44,17 @@ pub struct Figures {
     pub facts: Vec<Fact>,
 }
 
+impl Figures {
+    /// Whether the subject was unaffected, or down until the repair. Both follow from the placement
+    /// rather than from the timing of a run.
+    pub fn is_all_or_nothing(&self) -> bool {
+        matches!(
+            (self.downtime, self.failed_calls),
+            (Downtime::UntilRepaired, _) | (Downtime::Ms(0), None | Some(0))
+        )
+    }
+}
+
 pub struct Evidence<'a> {
     pub stage: &'a Stage,
     pub layout: &'a Layout,

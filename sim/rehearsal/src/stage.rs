@@ -93,7 +93,7 @@ impl Stage {
         let idle = Vec::from_iter(idle.map(|it| it.spec.name));
         blueprint.note_names("Services without replicas are left out", &idle);
         let unknown = blueprint.services.iter().filter(|it| it.start_ms.is_none());
-        let unknown = Vec::from_iter(unknown.map(|it| it.spec.name.clone()));
+        let unknown = Vec::from_iter(unknown.map(|service| service.key().to_owned()));
         let assumed = format!(
             "Without --start-time, these services start in {} s",
             START_MS_DEFAULT / 1_000

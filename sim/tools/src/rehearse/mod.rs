@@ -10,7 +10,7 @@ pub use command::Disk;
 
 use crate::runner::{Job, run_all};
 use base::knobs::Knobs;
-use rehearsal::{BrokenRun, Layout, LimitResult, Outage, OutageResult, Rehearsal, Stage};
+use rehearsal::{BrokenRun, Figures, Layout, LimitResult, Outage, OutageResult, Rehearsal, Stage};
 use scenarios::{Scenario, Span};
 use sim::rehearse::Trial;
 use sim::run::plan::Plan;
@@ -83,6 +83,12 @@ impl Options {
             .iter()
             .filter_map(|report| report.rehearsed.as_ref());
         let runs = Vec::from_iter(runs.map(|run| run.figures.as_slice()));
+        // The first run has the worst leader. An overview repeats it only to measure a time.
+        let is_overview = self.outage.is_empty() && self.max_outage.is_empty();
+        if is_overview && matches!(runs[..], [only] if only.iter().all(Figures::is_all_or_nothing))
+        {
+            return false;
+        }
         count < SEEDS_MAX && !rehearsal::have_converged(&runs)
     }
 }
