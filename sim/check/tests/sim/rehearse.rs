@@ -101,8 +101,8 @@ fn both_weak_points_of_the_example_are_found_and_replayed() {
     }
 }
 
-fn mended_example_survives_without_the_machine_of_search() {
-    let result = run(&example("mended.yaml", true), &["machine:w3"], &["10s"]);
+fn mended_example_survives_without_the_holder_of_its_address() {
+    let result = run(&example("mended.yaml", true), &["machine:w1"], &["10s"]);
     assert_eq!(exceeded(&result), [] as [&str; 0]);
 }
 
@@ -179,7 +179,7 @@ fn service_that_fits_nowhere_is_explained() {
 fn rehearsals_show_what_was_built_in() {
     in_own_process("rehearse::rehearsals_show_what_was_built_in", || {
         both_weak_points_of_the_example_are_found_and_replayed();
-        mended_example_survives_without_the_machine_of_search();
+        mended_example_survives_without_the_holder_of_its_address();
         requests_cross_the_entrance_the_links_and_the_disks();
         unknown_spreads_to_callers_and_meets_no_limit();
         tasks_volumes_and_partitions_are_where_the_export_has_them();
