@@ -51,6 +51,7 @@ const FILES: &[(&str, &str)] = files![
     "calls-without-managers",
     "machine-shutdown",
     "reboot-balancer",
+    "reboot-floating-ip",
     "cascade",
     "cascade-no-breaker",
     "cascade-hang",
