@@ -173,6 +173,10 @@ impl Values {
             "value" if collection == "secrets" => {
                 json!(SECRET[1].to_owned() + self.pick(&["", "AAAA", "AAAA", "/w==", "", "!"]))
             }
+            // The simulated network has one floating IP, which the users of services need.
+            "address" if collection == "floating-ips" => {
+                json!(self.pick(&["127.0.0.1", "ff02::1", "api-0"]))
+            }
             "url" if collection == "webhooks" => json!(format!("https://api.test/{}", SECRET[0])),
             // A long body is reserved from the memory budget.
             "value" => {
