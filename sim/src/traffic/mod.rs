@@ -69,8 +69,10 @@ struct State {
     orders: BTreeMap<u64, (Arc<Order>, Vec<usize>)>,
     /// The running processes, by their index in the process log.
     servers: BTreeMap<usize, Arc<Server>>,
-    /// When a machine last went down with its proxy, or had finished closing its connections.
+    /// When a machine last went down with its proxy.
     proxy_ended: Option<Duration>,
+    /// When a proxy last finished sending its clients away.
+    closing_ended: Option<Duration>,
     /// When the floating IP has moved.
     address_moves: Vec<Duration>,
     /// When a worker last started.
@@ -123,12 +125,18 @@ impl Traffic {
         state.servers.contains_key(&process)
             && state.proxy_ended < Some(opened)
             && state
-                .tables
-                .values()
-                .all(|table| table.stage != proxy::Stage::Closing)
-            && state
                 .breaks_from
                 .is_none_or(|from| self.recorder.now() < from)
+    }
+
+    /// Whether a proxy has been sending its clients away at any time since `opened`.
+    fn was_closing(&self, opened: Duration) -> bool {
+        let state = self.state();
+        state.closing_ended >= Some(opened)
+            || state
+                .tables
+                .values()
+                .any(|table| table.stage == proxy::Stage::Closing)
     }
 
     /// Tasks close all their connections. This takes the place of TCP keepalive, which would end
@@ -156,7 +164,7 @@ impl Traffic {
         networks::check_table(&state, host, table, recorder);
         let previous = state.tables.insert(host.to_owned(), Arc::clone(table));
         if previous.is_some_and(|table| table.stage == proxy::Stage::Closing) {
-            state.proxy_ended = Some(recorder.now());
+            state.closing_ended = Some(recorder.now());
         }
     }
 

@@ -122,11 +122,15 @@ impl Pooled {
         let (id, recorder) = (traffic.register(Arc::clone(&order)), &traffic.recorder);
         let (known, opened, began) = (self.process, self.opened, recorder.now());
         let process = || known.or_else(|| traffic.state().orders[&id].1.last().copied());
+        // A proxy that sends its clients away finishes their requests. But its last frame or header
+        // can cross an HTTP/2 stream or an upgrade.
+        let may_cross = order.to.entrance == Entrance::Http2 || order.shape == Shape::Upgrade;
         let must_succeed = || {
             matches!(
                 order.shape,
                 Shape::Plain | Shape::HalfClose | Shape::Upgrade
             ) && !traffic.has_moved(&self.address.0, opened)
+                && !(may_cross && traffic.was_closing(opened))
                 && process().is_some_and(|process| traffic.is_intact(process, opened))
         };
         let wait_max = async {

@@ -112,7 +112,10 @@ impl Programs {
     /// Whether the proxy has released all connections, after their clients have closed them. One to
     /// a machine that has lost power may stay: TCP keepalive is not simulated.
     pub(crate) fn check_idle(&self) -> Result<(), Failure> {
-        let may_linger = self.traffic.state().proxy_ended.is_some();
+        let may_linger = {
+            let state = self.traffic.state();
+            state.proxy_ended.or(state.closing_ended).is_some()
+        };
         for service in self
             .bridge
             .running_proxy()
