@@ -233,6 +233,16 @@ impl Evidence<'_> {
         let mut reasons = Vec::new();
         for service in self.stage.with_dependencies(name) {
             reasons.extend_from_slice(&service.unknown);
+            for server in &service.may_need {
+                // Without a caller, no request to it crosses a cut link.
+                let is_cut = !self.damage.links.is_empty() && is_hit(server);
+                if is_cut || self.failed_calls(server) > 0 {
+                    let label = self.stage.label(server);
+                    reasons.push(format!(
+                        "No caller of {label} is known. Add it to the `depends_on` of its callers, or use --accept service/{label}."
+                    ));
+                }
+            }
             if service.failover_group.iter().any(is_hit) {
                 let label = self.stage.label(&service.spec.name);
                 reasons.push(format!(

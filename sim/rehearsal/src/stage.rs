@@ -75,6 +75,8 @@ pub struct StagedService {
     pub unknown: Vec<String>,
     /// If the application has a failover of its own, the services among which that happens.
     pub failover_group: Vec<String>,
+    /// Servers of its stack that it may call, although nothing says so.
+    pub may_need: Vec<String>,
     pub start: Duration,
 }
 
@@ -108,6 +110,7 @@ impl Stage {
             .iter_mut()
             .filter(|service| service.pinned.is_empty());
         service::grouping::set_upcoming(free.map(|service| &mut service.spec).collect());
+        notes.extend(describe_calls(&blueprint, &services));
         let entrance = Entrance::of(&blueprint);
         if let Entrance::Machine(name) = &entrance
             && services.iter().any(|service| service.public.is_some())
@@ -373,6 +376,7 @@ impl StagedService {
             needs: needs(&spec.name, graph),
             unknown,
             failover_group,
+            may_need: may_need(&service.spec, cluster, graph),
             spec,
             pinned,
             start: Duration::from_millis(start_ms),
@@ -407,6 +411,27 @@ fn has_fragile_quorum(cluster: &Blueprint) -> bool {
     places.len() < 3 || zones.len() > 1 && zones.iter().any(has_half)
 }
 
+/// Lets the reader see a dependency that is missing.
+fn describe_calls(cluster: &Blueprint, services: &[StagedService]) -> Option<String> {
+    let mut parts = Vec::new();
+    for (service, staged) in cluster.services.iter().zip(services) {
+        let called = staged
+            .dependencies()
+            .filter_map(|name| cluster.service(name).ok());
+        let called = Vec::from_iter(called.map(blueprint::Service::key));
+        if !called.is_empty() {
+            parts.push(format!("{} calls {}", service.key(), called.join(", ")));
+        }
+    }
+    let known = if parts.is_empty() {
+        "none".to_owned()
+    } else {
+        parts.join("; ")
+    };
+    (services.len() > 1)
+        .then(|| format!("Known dependencies: {known}. Add others to `depends_on`."))
+}
+
 /// Calls between peers are left out: one does not fail with another.
 fn needs(name: &str, graph: &Graph) -> Vec<Vec<String>> {
     let mut groups: Vec<Vec<String>> = Vec::new();
@@ -423,6 +448,33 @@ fn needs(name: &str, graph: &Graph) -> Vec<Vec<String>> {
         }
     }
     groups
+}
+
+/// Somebody calls each server. If no caller is known, its address is in an image or a mounted file,
+/// and any application of its stack may be one.
+fn may_need(caller: &Spec, cluster: &Blueprint, graph: &Graph) -> Vec<String> {
+    let is_store = |spec: &Spec| !matches!(State::of(spec), State::Unknown | State::Stateless);
+    if caller.stack.is_none() || is_store(caller) {
+        return Vec::new();
+    }
+    let (own_callers, mut found) = (graph.callers(&caller.name), Vec::new());
+    for blueprint::Service { spec, .. } in &cluster.services {
+        let name = spec.name.as_str();
+        let may_serve = !spec.volumes.is_empty() || !spec.port_targets().is_empty();
+        if spec.stack == caller.stack
+            && name != caller.name
+            && (is_store(spec) || may_serve && public_destination(spec).is_none())
+            && !own_callers.contains(&name)
+            && graph
+                .callers(name)
+                .iter()
+                .all(|other| graph.are_peers(other, name))
+            && !cluster.accepted.contains(&format!("service/{name}"))
+        {
+            found.push(name.to_owned());
+        }
+    }
+    found
 }
 
 /// Replaces each of [`NODE_PORTS`] by a port that no service uses.
@@ -478,5 +530,33 @@ fn reduced(topic: &Topic, managers: usize) -> Topic {
         partitions,
         replicas: topic.replicas.min(managers as u32),
         placement,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_without_known_callers_may_be_needed_by_its_stack() {
+        let suspects = |needs: &str| {
+            let text = format!(
+                "machine = [{{ name = 'm' }}]
+                service = [
+                    {{ name = 's-web', stack = 's', ports = [{{ host = 80 }}], needs = [{needs}] }},
+                    {{ name = 's-db', stack = 's', expose = [5432] }},
+                    {{ name = 't-web', stack = 't' }},
+                ]"
+            );
+            let stage = Stage::new(Blueprint::parse(&text).unwrap()).unwrap();
+            Vec::from_iter(
+                stage
+                    .services
+                    .iter()
+                    .map(|service| service.may_need.concat()),
+            )
+        };
+        assert_eq!(suspects(""), ["s-db", "", ""]);
+        assert_eq!(suspects("'s-db'"), ["", "", ""]);
     }
 }
