@@ -62,7 +62,8 @@ impl Remedy {
             Remedy::Replicate => Advice::new(
                 format!("Accept the outage of {who}, or set up replication in the program"),
                 "A volume is on one machine, and its tasks wait for that machine. More replicas \
-                 alone do not help: with `x-per-replica`, each would have separate data.",
+                 alone do not help: with `x-per-replica`, each would have separate data. Give \
+                 services that replicate each other the same `x-peer-group`, so that they spread.",
             ),
             Remedy::Colocate { volume, machine } => Advice::new(
                 format!("Move the volumes of {who} to {machine}"),

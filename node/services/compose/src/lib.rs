@@ -21,7 +21,7 @@ use serde::Deserialize;
 use service::spec::Spec;
 
 /// The label of a service that has its `x-state`.
-pub const STATE_LABEL: &str = "seaworthy.state";
+pub const STATE_LABEL: &str = service::grouping::STATE_LABEL;
 
 /// The contents of a file.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -11,6 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// In the commands of peers that do not name each other: Redis Cluster, MongoDB and MinIO.
 const CLUSTER_OPTIONS: [&str; 3] = ["--cluster", "--replSet", "{1..."];
+/// Parts of the images of stores that find each other through a coordinator, such as ZooKeeper.
+const COORDINATED: &str = "clickhouse kafka nifi patroni pulsar solr spilo";
+/// Words in the names of services that hold copies of the same data.
+const ROLES: &str = "arbiter master primary replica secondary slave standby";
+
+/// Holds the value of `x-state`.
+pub const STATE_LABEL: &str = "seaworthy.state";
 
 /// What the later services of a stack need from the worker that they will share with this one.
 /// `apply` may create them only after this one runs, when its volumes can no longer move.
@@ -107,7 +114,14 @@ pub(crate) fn peer_groups(specs: &[&Spec], graph: &Graph) -> Vec<Vec<String>> {
     });
     for alike in alike {
         let mut found = group_by(&alike, |spec| Some(stem(&spec.name)));
-        found.retain(|numbered| work_together(numbered, graph));
+        found.retain(|group| have_roles(group, graph) || work_together(group, graph));
+        let replicated = group_by(&alike, |spec| {
+            let is_grouped = found.iter().flatten().any(|peer| peer.name == spec.name);
+            spec.labels
+                .get(STATE_LABEL)
+                .filter(|state| *state == "replicated" && !is_grouped)
+        });
+        found.extend(replicated);
         if found.is_empty() {
             found = group_by(&alike, |spec| {
                 let port = mutual_port(spec, &alike, graph)?;
@@ -142,13 +156,33 @@ fn group_by<'a, K: Ord>(
         .collect()
 }
 
-/// The same for `kafka`, `kafka2`, `kafka-3` and `kafka-d`.
+/// The same for `kafka`, `kafka2`, `kafka-3`, `kafka-d` and `kafka-primary`.
 fn stem(name: &str) -> String {
-    let parts = name.split('-').filter(|part| part.len() > 1);
+    let parts = name
+        .split('-')
+        .filter(|part| part.len() > 1 && !is_role(part));
     parts
         .flat_map(str::chars)
         .filter(|letter| !letter.is_ascii_digit())
         .collect()
+}
+
+fn is_role(word: &str) -> bool {
+    let word = word.trim_end_matches(|letter: char| letter.is_ascii_digit());
+    ROLES.split(' ').any(|role| role == word)
+}
+
+/// Whether one service is named as a copy of another one, which it calls. Copies on one disk would
+/// be lost together.
+fn have_roles(group: &[&Spec], graph: &Graph) -> bool {
+    group.iter().any(|spec| {
+        let own_name = spec
+            .name
+            .strip_prefix(spec.stack.as_deref().unwrap_or_default());
+        let mut called = graph.dependencies(&spec.name);
+        own_name.is_some_and(|name| name.split('-').any(is_role))
+            && called.any(|(name, _)| group.iter().any(|other| other.name == name))
+    })
 }
 
 /// Whether numbered services are members of one cluster, unlike two unrelated caches.
@@ -161,7 +195,11 @@ fn work_together(group: &[&Spec], graph: &Graph) -> bool {
     for (called, _) in group.iter().flat_map(|spec| graph.dependencies(&spec.name)) {
         *callers.entry(called).or_default() += 1;
     }
-    callers.values().any(|count| *count == group.len())
+    // Three sites with their own files may well share one database.
+    let image = group[0].image.as_deref().unwrap_or_default();
+    let may_cooperate = group.iter().all(|spec| spec.volumes.is_empty())
+        || COORDINATED.split(' ').any(|name| image.contains(name));
+    may_cooperate && callers.values().any(|count| *count == group.len())
         || group
             .iter()
             .any(|spec| callers.contains_key(spec.name.as_str()))
@@ -187,4 +225,31 @@ fn share_a_volume(group: &[&Spec]) -> bool {
         .iter()
         .flat_map(|spec| BTreeSet::from_iter(spec.common_volumes()));
     volumes.any(|volume| !seen.insert(volume))
+}
+
+#[test]
+fn services_with_volumes_are_peers_only_if_they_replicate() {
+    for (names, image, needs, state, count) in [
+        ("app1 app2 app3", "wordpress", "db", "", 0),
+        ("k1 k2 k3", "cp-kafka", "db", "", 3),
+        ("pg-master pg-slave", "postgres", "pg-master", "", 2),
+        ("pg pg-replica1", "postgres", "pg", "", 2),
+        ("pg-primary pg-secondary", "postgres", "db", "", 0),
+        ("east west", "store", "db", "replicated", 2),
+    ] {
+        let mut specs = Vec::from_iter(names.split(' ').map(|name| {
+            let text = format!(
+                "name = 's-{name}'\nstack = 's'\nimage = '{image}'\ndepends_on = ['s-{needs}']\n\
+                 labels.'{STATE_LABEL}' = '{state}'\n\
+                 volumes = [{{ volume = '{name}', target = '/v' }}]"
+            );
+            toml::from_str::<Spec>(&text).unwrap()
+        }));
+        specs.push(Spec::new("s-db", &[]));
+        assert_eq!(
+            Graph::new(&specs).peers(&specs[0].name).len(),
+            count,
+            "{names}"
+        );
+    }
 }
