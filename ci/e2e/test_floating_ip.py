@@ -158,14 +158,17 @@ def test_a_slow_request_survives_a_planned_move(web, address):
     until("the machine has stopped", lambda: not first.is_running())
 
 
-def test_it_leaves_a_machine_whose_proxy_cannot_start(web):
+def test_it_leaves_a_machine_whose_proxy_cannot_start_or_hangs(web):
     web.cli(f"floating-ip add {V4}")
     first = settled(web, V4)
     control = first.data / "worker/proxy.sock"
     control.unlink()  # The proxy exits, and the next one cannot listen.
     control.mkdir()
-    settled(web, V4, unlike=first)
+    second = settled(web, V4, unlike=first)
     web.cli("floating-ip ls", "its proxy does not run")
+    send_signal(second, b"run-proxy", signal.SIGSTOP)
+    settled(web, V4, unlike=second)
+    send_signal(second, b"run-proxy", signal.SIGCONT)
 
 
 def test_a_hook_routes_it_and_a_failed_one_is_skipped(web):

@@ -78,6 +78,8 @@ struct State {
     sockets: Sockets,
     /// Why ports cannot be bound, by the name of the socket.
     unbound: BTreeMap<String, UnboundPort>,
+    /// When the loop last completed a round. It waits for the proxy in each.
+    last_round: Instant,
     /// Why no current proxy runs.
     failure: Option<String>,
 }
@@ -128,6 +130,7 @@ impl Supervisor {
                 ipv4_sockets: BTreeSet::new(),
                 sockets: Sockets::new(),
                 unbound: BTreeMap::new(),
+                last_round: env.clock.now(),
                 failure: None,
             }),
             changed: Notify::new(),
@@ -148,6 +151,9 @@ impl Supervisor {
             host == "[::]" || host == "0.0.0.0" && (address.is_ipv4() || self.0.is_dual_stack);
         if !is_bound {
             return Err(format!("it publishes ports only on {host}"));
+        }
+        if self.0.clock.now().since(lock(&self.0.state).last_round) > ASK_MAX {
+            return Err("its proxy does not respond".to_owned());
         }
         if lock(&self.0.state).failure.is_some() {
             return Err("its proxy does not run: see the worker's log".to_owned());
@@ -625,6 +631,7 @@ impl Loop {
     }
 
     fn record(&self, result: io::Result<()>) {
+        lock(&self.shared.state).last_round = self.shared.clock.now();
         let failure = result.err();
         let failure = failure.map(|error| format!("cannot start or update the proxy: {error}"));
         let before = std::mem::replace(&mut lock(&self.shared.state).failure, failure.clone());

@@ -63,7 +63,9 @@ pub(super) struct Decision {
     /// When the holder acts again.
     due: Instant,
     last_out_of_contact: Instant,
-    last_passed_check: Option<Instant>,
+    /// Otherwise a failed check is reported at once.
+    has_passed_check: bool,
+    failing_since: Option<Instant>,
     /// Why it cannot hold the address, and until when.
     problem: Option<(String, Instant)>,
     former_holders: usize,
@@ -80,7 +82,8 @@ impl Decision {
             status: None,
             due: now,
             last_out_of_contact: now,
-            last_passed_check: saved_generation.map(|_| now),
+            has_passed_check: saved_generation.is_some(),
+            failing_since: None,
             problem: None,
             former_holders: 0,
         }
@@ -90,12 +93,10 @@ impl Decision {
     pub(super) fn checked(&mut self, result: Result<(), String>, now: Instant) {
         self.problem.take_if(|(_, until)| *until <= now);
         match result {
-            Ok(()) => self.last_passed_check = Some(now),
+            Ok(()) => (self.has_passed_check, self.failing_since) = (true, None),
             Err(why) => {
-                if self
-                    .last_passed_check
-                    .is_none_or(|at| now.since(at) >= FAILURE_GRACE)
-                {
+                let since = *self.failing_since.get_or_insert(now);
+                if !self.has_passed_check || now.since(since) >= FAILURE_GRACE {
                     self.problem = Some((why, now));
                 }
                 self.due = now.plus(TICK);
