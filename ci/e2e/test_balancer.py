@@ -109,10 +109,21 @@ def test_haproxy_names_clients_and_follows_health(cluster):
         expect_health(first, status)
     for machine in [*others, first]:
         expect_health(machine, "200")
-    for machine in others:
-        machine.power_off()
-    until("quorum is lost", lambda: first.try_cli("service ls")[0] != 0)
-    expect_health(first, "200")
+
+
+def test_an_isolated_machine_is_healthy_only_with_a_task(cluster):
+    deploy(cluster)
+    cluster.cli("cluster balancer on")
+    for machine in cluster:
+        expect_health(machine, "200")
+    home = machine_of_task(cluster)
+    idle, third = (machine for machine in cluster if machine is not home)
+    idle.host.drop_from([home.host, third.host])
+    expect_health(idle, "503")
+    expect_health(third, "200")
+    third.power_off()
+    until("quorum is lost", lambda: home.try_cli("service ls")[0] != 0)
+    expect_health(home, "200")
 
 
 def test_reboots_behind_a_floating_ip_fail_no_request(cluster):

@@ -39,7 +39,11 @@ pub(crate) async fn serve_health(proxy: &Proxy, stream: Stream) -> Result<(), Er
     ) {
         proxy_protocol::read(&mut stream).await?;
     }
-    let (status, text) = match proxy.table().stage {
+    let table = proxy.table();
+    // A machine with tasks may be the last one that runs, so it stays in service.
+    let is_useless = !serves_locally(&table) && proxy.links.is_isolated(&table).await;
+    let (status, text) = match table.stage {
+        Stage::Serving if is_useless => (StatusCode::SERVICE_UNAVAILABLE, "isolated\n"),
         Stage::Serving => (StatusCode::OK, "serving\n"),
         Stage::Leaving | Stage::Closing => (StatusCode::SERVICE_UNAVAILABLE, "draining\n"),
     };
@@ -56,6 +60,14 @@ pub(crate) async fn serve_health(proxy: &Proxy, stream: Stream) -> Result<(), Er
         .serve_connection(TokioIo::new(stream), service);
     let serving: rt::net::BoxFuture<'static, hyper::Result<()>> = Box::pin(serving);
     Ok(serving.await?)
+}
+
+/// Whether a published port or a route leads to a task of this machine.
+fn serves_locally(table: &Table) -> bool {
+    table.services.values().any(|service| {
+        let is_public = !service.ports.is_empty() || !service.routes.is_empty();
+        is_public && service.tasks.values().any(|task| task.is_local)
+    })
 }
 
 /// Whether a connection from `peer` to `port` must begin with a PROXY header. It is never optional:

@@ -33,6 +33,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Unanswered probes after which a link is lost. A deadline would blame it for a local stall.
 const PROBES_MAX: u32 = 6;
+/// Workers that are probed to find out whether this one is isolated.
+const WITNESSES_MAX: usize = 3;
 /// For single connections that a live peer has forgotten.
 pub const KEEPALIVE: Duration = Duration::from_secs(60);
 /// The error of a connection on a lost link.
@@ -166,6 +168,24 @@ impl Links {
             lost: Box::pin(link.lost.clone().cancelled_owned()),
             link: Arc::clone(link),
         })
+    }
+
+    /// Whether none of a few other workers answers within [`RETRY_INTERVAL`].
+    pub(crate) async fn is_isolated(&self, table: &Table) -> bool {
+        let mut probes = FuturesUnordered::new();
+        for (&worker, address) in &table.worker_addresses {
+            if probes.len() < WITNESSES_MAX
+                && !table.unreachable.contains(&worker)
+                && let Some((host, port)) = split(address)
+            {
+                let (role, host) = (Role::Relay, host.to_owned());
+                probes.push(self.probe(&Peer { role, worker, host }, port));
+            }
+        }
+        self.clock
+            .timeout(RETRY_INTERVAL, probes.next())
+            .await
+            .is_err()
     }
 
     /// Runs until the link is lost or unused.
