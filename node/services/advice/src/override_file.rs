@@ -22,8 +22,11 @@ impl OverrideFile {
     const HEADING: &str = "# Written by `storm rehearse`. Review it before you apply it.\n";
 
     /// Adds `remedy` for the service `name`, except for what only its owner can know: the command
-    /// of a health check, and whether a program that may have state can leave its machine.
+    /// of a health check, whether data may be lost, and whether a program with state can move.
     pub fn add(&mut self, name: &str, spec: &Spec, remedy: &Remedy) {
+        if matches!(remedy, Remedy::Tmpfs(_)) && State::of(spec) != State::Cache {
+            return;
+        }
         let mut advice = remedy.advice(name, &[]);
         advice.keys.remove(HEALTH_TEST);
         if State::of(spec) != State::Stateless {

@@ -235,7 +235,9 @@ fn zone_spread(spec: &Spec, zones: Zones) -> Vec<String> {
 pub fn cache_paths(spec: &Spec) -> Vec<String> {
     let is_anonymous =
         |mount: &Mount| mount.volume == compose::anonymous_volume(&spec.name, &mount.target).volume;
-    if State::of(spec) != State::Cache || !spec.volumes.iter().all(is_anonymous) {
+    if !matches!(State::of(spec), State::Cache | State::MaybeCache)
+        || !spec.volumes.iter().all(is_anonymous)
+    {
         return Vec::new();
     }
     spec.volumes

@@ -25,6 +25,8 @@ pub enum State {
     Stateless,
     /// Each replica has its own data, which may be lost unless it is in a named volume.
     Cache,
+    /// A program that is often a cache, but may as well hold a job queue.
+    MaybeCache,
     /// Each replica has its own data.
     Local,
     /// The program replicates its data itself.
@@ -37,6 +39,7 @@ impl State {
             return [
                 State::Stateless,
                 State::Cache,
+                State::MaybeCache,
                 State::Local,
                 State::Replicated,
             ]
@@ -50,7 +53,7 @@ impl State {
         let is_in = |list: &str, name: &str| list.split(' ').any(|known| known == name);
         let command = [&spec.command[..], &container.args[..]].concat().join(" ");
         if is_in(CACHES, program) && !may_persist(&command) {
-            State::Cache
+            State::MaybeCache
         } else if is_in(CACHES, program) || is_in(STORES, program) {
             State::Local
         } else if is_in(STATELESS, repository)
@@ -64,12 +67,13 @@ impl State {
         }
     }
 
-    /// The value of `x-state` that declares it.
+    /// Its value in the label that `x-state` and exports set.
     pub fn label(self) -> Option<&'static str> {
         match self {
             State::Unknown => None,
             State::Stateless => Some("none"),
             State::Cache => Some("cache"),
+            State::MaybeCache => Some("maybe-cache"),
             State::Local => Some("local"),
             State::Replicated => Some("replicated"),
         }
@@ -83,7 +87,9 @@ impl State {
         match self {
             _ if !is_global && spec.replicas < 2 => false,
             State::Stateless | State::Replicated => false,
-            State::Cache | State::Local => has_own_volumes || spec.volumes.is_empty(),
+            State::Cache | State::MaybeCache | State::Local => {
+                has_own_volumes || spec.volumes.is_empty()
+            }
             // The files of an agent on each machine are meant to differ.
             State::Unknown => has_own_volumes && (!is_global || crate::has_outside_clients(spec)),
         }

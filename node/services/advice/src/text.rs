@@ -38,8 +38,9 @@ impl Remedy {
             Remedy::Tmpfs(paths) => Advice::new(
                 format!("Give {who} a tmpfs, if it is only a cache"),
                 "An anonymous volume, such as a VOLUME of its image, binds it to one machine. With \
-                 a tmpfs it fails over, but is empty after every restart. If it holds queues or \
-                 other data that you need, declare `x-state: local` instead.",
+                 a tmpfs it fails over, but is empty after every restart. If that is \
+                 harmless, declare `x-state: cache`; if it holds queues or other data that you \
+                 need, `x-state: local`.",
             )
             .key(
                 "volumes",

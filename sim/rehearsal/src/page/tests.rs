@@ -232,8 +232,9 @@ fn the_override_file_changes_only_what_is_advised() {
     }
     const FILE: &str = "
 services:
-  cache: {image: redis, volumes: [/data]}
+  cache: {image: redis, volumes: [/data], x-state: cache}
   my_web: {image: nginx, deploy: {placement: {constraints: [node.hostname == m1]}}}
+  queue: {image: redis, volumes: [/data]}
 ";
     let load = |names: &str, text: String| {
         let files = names.split(' ').map(str::to_owned).collect();
@@ -245,8 +246,10 @@ services:
     };
     let before = load("c.yaml", String::new());
     let faults = [Fault::Leader, Fault::Rollout("app-cache".to_owned())];
-    let effects = ["app-cache", "app-my-web"].map(|name| effect(name, 60_000, &[hit(1, 1)]));
+    let effects =
+        ["app-cache", "app-my-web", "app-queue"].map(|name| effect(name, 60_000, &[hit(1, 1)]));
     let text = override_file(&before, &result(&faults, &effects)).unwrap();
+    assert!(!text.contains("queue"), "{text}");
     let after = load("c.yaml o.yaml", text);
     let [mut cache, mut web] = [0, 1].map(|at| before.services[at].spec.clone());
     cache.volumes.clear();

@@ -61,7 +61,7 @@ pub(crate) fn rehearse(args: &RehearseArgs) -> Result<bool> {
         &|names| images.get_or_init(|| super::images::inspect(names)).clone();
     let stage = load(args, &args.input, inspect)?;
     if let Some(path) = &args.write_override {
-        check_override(path, &args.input, &stage)?;
+        check_override(path, args, &stage)?;
     }
     let default = args.replay.map_or("rehearsal.html", |_| "replay.html");
     let html = args.html.as_deref().unwrap_or(Path::new(default));
@@ -139,8 +139,17 @@ fn load(args: &RehearseArgs, input: &Input, inspect: Inspector<'_>) -> Result<Ar
 }
 
 /// Fails before the runs, which take a while. An existing file may be deployed, or an input.
-fn check_override(path: &str, input: &Input, stage: &Stage) -> Result<()> {
-    if stage.blueprint.compose_services.is_empty() || input.files.iter().any(|file| file == "-") {
+fn check_override(path: &str, args: &RehearseArgs, stage: &Stage) -> Result<()> {
+    let mut faults = args.options.outage.iter().flat_map(|name| name.split('+'));
+    if let Some(fault) = faults.find(|fault| fault.contains(':') && !fault.starts_with("rollout:"))
+    {
+        bail!(
+            "--write-override can change the placement, so {fault} could miss the services: use a kind alone, such as --outage machine"
+        );
+    }
+    if stage.blueprint.compose_services.is_empty()
+        || args.input.files.iter().any(|file| file == "-")
+    {
         bail!(
             "--write-override needs a Compose file on disk: name it, and pass an export with --machines"
         );
