@@ -231,6 +231,15 @@ impl Evidence<'_> {
                 || machines.any(|machine| self.damage.touches(machine))
         };
         let mut reasons = Vec::new();
+        if let Some(own) = self.stage.service(name)
+            && own.has_other_clients
+            && (own.public.is_none() || is_hit(&own.spec.name))
+        {
+            let label = self.stage.label(name);
+            reasons.push(format!(
+                "Clients reach {label} over UDP or at the address of its machine, which is not simulated."
+            ));
+        }
         for service in self.stage.with_dependencies(name) {
             reasons.extend_from_slice(&service.unknown);
             for server in &service.may_need {

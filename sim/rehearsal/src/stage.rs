@@ -65,6 +65,8 @@ pub struct StagedService {
     pub spec: Spec,
     /// Its first route or published TCP port.
     pub public: Option<Destination>,
+    /// Whether clients reach it over UDP, or at the address of its machine.
+    pub has_other_clients: bool,
     /// The port on which it is called by name.
     pub port: u16,
     /// The machine of each task. Empty if the scheduler or its volumes decide.
@@ -358,23 +360,19 @@ impl StagedService {
                 .constraints
                 .push(format!("node.labels.{label} == {value}"));
         }
-        let (public, mut unknown) = (public_destination(&spec), service.unknowns());
-        let bypasses_proxy = service.host_network || !spec.host_ports().is_empty();
-        if public.is_none() && (bypasses_proxy || spec.published_udp_ports().next().is_some()) {
-            unknown.push(format!(
-                "Clients reach {} over UDP or at the address of its machine, which is not simulated.",
-                service.key()
-            ));
-        }
+        let has_other_clients = service.host_network
+            || !spec.host_ports().is_empty()
+            || spec.published_udp_ports().next().is_some();
         let mut failover_group = graph.peers(&spec.name).to_vec();
         if failover_group.is_empty() && State::of(&service.spec) == State::Replicated {
             failover_group.push(spec.name.clone());
         }
         StagedService {
-            public,
+            public: public_destination(&spec),
+            has_other_clients,
             port: spec.port_targets().first().copied().unwrap_or(PORT_DEFAULT),
             needs: needs(&spec.name, graph),
-            unknown,
+            unknown: service.unknowns(),
             failover_group,
             may_need: may_need(&service.spec, cluster, graph),
             spec,
