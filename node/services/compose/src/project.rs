@@ -104,12 +104,7 @@ impl Stack {
     /// the services after it need. A cluster accepts these fields from feature level 0.2.
     pub fn link(&self, specs: &mut [Spec]) {
         for spec in specs.iter_mut().filter(|spec| spec.builtin.is_none()) {
-            let links = self.dependencies.iter().filter(|link| {
-                link.service == spec.name
-                    && link.is_required
-                    && link.condition != Condition::Completed
-            });
-            let names = BTreeSet::from_iter(links.map(|link| link.needs.clone()));
+            let names = self.needed_by(&spec.name);
             spec.depends_on.extend(names);
         }
         let graph = Graph::new(specs.iter());
@@ -120,6 +115,22 @@ impl Stack {
             spec.placement.peer_group = graph.peers(&spec.name).first().cloned();
         }
         service::grouping::set_upcoming(specs.iter_mut().collect());
+    }
+
+    /// What must run for `service`. A job, such as a migration, stands for what it needs itself.
+    fn needed_by(&self, service: &str) -> BTreeSet<String> {
+        let (mut names, mut jobs, mut open) = (BTreeSet::new(), BTreeSet::new(), vec![service]);
+        while let Some(next) = open.pop() {
+            let links = self.dependencies.iter();
+            for link in links.filter(|link| link.service == next && link.is_required) {
+                if link.condition != Condition::Completed {
+                    names.insert(link.needs.clone());
+                } else if jobs.insert(&link.needs) {
+                    open.push(link.needs.as_str());
+                }
+            }
+        }
+        names
     }
 }
 

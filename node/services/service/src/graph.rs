@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A bare word is a host name only in a variable or option whose name ends with one of these, or
 /// with its plural. `DB_NAME=db` is not an address.
-const ADDRESS_KEYS: &str = "addr address broker endpoint host hostname node seed server uri url";
+const ADDRESS_KEYS: &str =
+    "addr address broker endpoint host hostname node seed server source uri url";
 
 /// Services are identified by their full names. There may be cycles.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -195,6 +196,7 @@ impl<'a> Resolver<'a> {
         let in_stack = stack.and_then(|stack| named(&format!("{stack}-{name}")));
         in_stack
             .or_else(|| self.by_alias.get(&(stack, host)).copied())
+            .or_else(|| self.by_alias.get(&(stack, name.as_str())).copied())
             .or_else(|| named(&name))
             .filter(|called| {
                 caller.image.is_none() || may_reach(&caller.networks(), &called.networks())
@@ -227,7 +229,7 @@ fn scan<'a>(
     let mut found = Vec::new();
     let words =
         texts.flat_map(|text| text.split([' ', '\n', ';', '=', '"', '\'', '(', ')', '[', ']']));
-    for word in words.filter(|word| !word.is_empty()) {
+    for word in words.filter(|word| !matches!(*word, "" | ":")) {
         let expects_host = word.contains("://") || is_address_key(key);
         for item in word.split(',') {
             let item = item.split_once("://").map_or(item, |(_, rest)| rest);
@@ -288,6 +290,8 @@ mod tests {
             ("A=user:secret@tcp(db:5)/shop", Some(Some(5))),
             ("A=Server=db;User=me", Some(None)),
             ("A=1@other:4,2@2.db:5", Some(Some(5))),
+            ("A=Source=db,1433", Some(None)),
+            (r#"A={"host":"db"}"#, Some(None)),
             ("SEEDS=other,db", Some(None)),
             ("DB_NAME=db GHOST_USER=db ALLOWED_HOSTS=db", None),
             ("A=pg://db:1@db.example.com/db", None),
@@ -296,6 +300,14 @@ mod tests {
             let found = graph.dependencies("s-web").next();
             assert_eq!(found, port.map(|port| ("s-db", port)), "{env}");
         }
+    }
+
+    #[test]
+    fn an_alias_is_found_with_underscores() {
+        let (mut db, mut web) = (Spec::new("db", &[]), Spec::new("web", &[]));
+        db.container.aliases.insert("my-pg".to_owned());
+        web.env.insert("DB_HOST".to_owned(), "my_pg".to_owned());
+        assert_eq!(Graph::new([&db, &web]).callers("db"), ["web"]);
     }
 
     #[test]
