@@ -6,7 +6,7 @@ use crate::{Blueprint, Files, Inspection, Inspector, Machine, Role, Service, ZON
 use compose::ParsedFile;
 use compose::project::{Condition, Project};
 use service::check::NAME_LEN_MAX;
-use service::graph::Graph;
+use service::graph::{Graph, split_port};
 use service::units;
 use std::collections::BTreeMap;
 
@@ -309,7 +309,14 @@ impl Blueprint {
         };
         let replaced = Vec::from_iter(self.services.extract_if(.., is_replaced));
         let kept = self.services.iter().map(|service| &service.spec);
-        let graph = Graph::new(kept.chain(&file.specs));
+        let mut graph = Graph::new(kept.chain(&file.specs));
+        // An export also has the dependencies that only its traffic showed.
+        for Service { spec, .. } in &replaced {
+            for text in &spec.depends_on {
+                let (called, port) = split_port(text);
+                graph.add(&spec.name, called, port);
+            }
+        }
         for spec in &file.specs {
             let old = replaced.iter().find(|old| old.spec.name == spec.name);
             let mut service = images.service(spec);

@@ -138,6 +138,13 @@ fn what_is_not_read_or_not_simulated_is_unknown() {
         ("image: 'redis:7'", "", ""),
         ("image: private", "", "--assume-image my_app"),
         ("image: private", "--assume-image my_app", ""),
+        ("image: 'redis:7', environment: [DB_HOST]", "", "DB_HOST"),
+        ("image: 'redis:7', environment: [DSN=$UNSET]", "", "DSN"),
+        (
+            "image: 'redis:7', environment: ['DSN=pg://a:$UNSET@db']",
+            "",
+            "",
+        ),
         ("build: .", "", "builds it"),
         ("image: 'redis:7', env_file: gone.env", "", "gone.env"),
         (
@@ -190,10 +197,13 @@ fn file_is_read_as_it_was_written() {
     let text = cluster.to_toml();
     assert_eq!(load("m.toml", "", &text).as_ref(), Ok(&cluster), "{text}");
 
-    let changed = SHOP.replace("replicas: 2", "replicas: 5");
+    let changed = SHOP
+        .replace("replicas: 2", "replicas: 5")
+        .replace("db: {}, ", "");
     let changed = load("c.yaml --machines m.toml", &changed, &text).unwrap();
     let web = changed.service("web-app").unwrap();
     assert_eq!((web.spec.replicas, web.start_ms), (5, Some(1_234)));
+    assert_eq!(web.spec.depends_on, ["shop-db"]);
     assert_eq!(changed.volumes, cluster.volumes);
 }
 

@@ -95,7 +95,7 @@ pub struct Stack {
     pub without_update_order: Vec<String>,
     /// The name of each service in the file, by its name in the cluster.
     pub keys: BTreeMap<String, String>,
-    /// Only in an outline: why an `env_file` could not be read, by service.
+    /// Only in an outline: why an `env_file` or an address could not be read, by service.
     pub unread: BTreeMap<String, String>,
 }
 

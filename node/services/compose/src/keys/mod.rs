@@ -38,7 +38,7 @@ pub(crate) mod worker_paths;
 use crate::ParsedFile;
 use crate::project::{Entry, Project, STACK_NAME_LEN_MAX, Stack};
 use crate::yaml::{Key, Node, Value};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 /// The names that Compose looks for, in this order.
@@ -271,6 +271,8 @@ struct Report<'p> {
     data_dirs: Vec<String>,
     /// By their keys: the secrets and configs from files that not everybody may read.
     private_files: BTreeMap<String, crate::project::Access>,
+    /// The lines that use a variable that is not set and has no default.
+    unset_lines: BTreeSet<usize>,
     /// Notes that apply to many items, with these.
     listed: BTreeMap<&'static str, Vec<String>>,
     errors: Vec<String>,
@@ -289,6 +291,7 @@ impl<'p> Report<'p> {
             nodes_left: load::NODES_MAX,
             data_dirs: Vec::new(),
             private_files: BTreeMap::new(),
+            unset_lines: BTreeSet::new(),
             listed: BTreeMap::new(),
             errors: Vec::new(),
             notes: Vec::new(),

@@ -50,6 +50,29 @@ pub(super) fn complete(root: &mut Node, report: &mut Report) {
     }
 }
 
+/// Records a variable at `path` that would name a host, but is not set or uses one that is not.
+pub(super) fn note_unset(path: &str, key: &str, value: &str, report: &mut Report) {
+    let upper = key.to_ascii_uppercase();
+    let mut endings =
+        "ADDR ADDRESS BROKERS DSN ENDPOINT HOST HOSTNAME HOSTS SERVER SERVERS URI URL".split(' ');
+    let host = value
+        .rsplit("://")
+        .next()
+        .and_then(|rest| rest.rsplit('@').next());
+    let lacks_host = host.is_some_and(|host| host.is_empty() || host.starts_with([':', '/']));
+    let service = path
+        .strip_prefix("services.")
+        .and_then(|rest| rest.strip_suffix(".environment"));
+    if lacks_host
+        && endings.any(|ending| upper.ends_with(ending))
+        && let Some(name) = service.map(|name| report.full_name(name))
+        && let Some(stack) = &mut report.stack
+    {
+        let why = format!("{key} has no host; set its variables, to an empty value if unused");
+        stack.unread.entry(name).or_insert(why);
+    }
+}
+
 /// A value that is empty, as after a variable that is not set, gets its default.
 fn remove_empty(path: &str, node: &mut Node, report: &mut Report) {
     retain(node, |key, value| {

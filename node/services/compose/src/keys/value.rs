@@ -79,7 +79,11 @@ pub(super) fn environment(
     report: &mut Report,
 ) {
     for (key, value, line) in entries(path, node, report) {
-        match value.or_else(|| report.variable(&key, line).cloned()) {
+        let value = value.or_else(|| report.variable(&key, line).cloned());
+        if report.project.is_outline && (value.is_none() || report.unset_lines.contains(&line)) {
+            super::outline::note_unset(path, &key, value.as_deref().unwrap_or_default(), report);
+        }
+        match value {
             Some(value) => to.insert(key, value),
             None => to.remove(&key),
         };

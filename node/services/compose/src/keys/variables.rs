@@ -241,6 +241,7 @@ impl Expander<'_, '_> {
             _ if name.is_empty() => Err(invalid.to_owned()),
             (None, value) if rest.is_empty() => Ok(value.unwrap_or_else(|| {
                 report.note_item(UNSET, name);
+                report.unset_lines.insert(self.line);
                 String::new()
             })),
             (Some(("-" | "?", _)), Some(value)) => Ok(value),
