@@ -2,7 +2,7 @@
 //!
 //! The evidence comes from its kernel: a connection that is accepted or refused proves that the
 //! machine runs, however slow, stopped or absent the worker's process is. Silence proves something
-//! only at an address that this manager has reached before, so each manager connects to each
+//! only at an address that some voter has reached before, so each manager connects to each
 //! worker once. Apart from that, a healthy cluster has no probes.
 
 use crate::Context;
@@ -32,6 +32,8 @@ const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::fro
 pub(super) enum Evidence {
     Alive,
     Silent,
+    /// Silent at an address that this process has never reached, as behind a firewall.
+    NeverReached,
     Unknown,
 }
 
@@ -39,6 +41,9 @@ impl Evidence {
     pub(super) fn into_reply(self) -> Result<Reply, Error> {
         if self == Evidence::Unknown {
             return Err(Error::new(Code::Unreachable, "the probe was inconclusive"));
+        }
+        if self == Evidence::NeverReached {
+            return Ok(Reply::NeverReached);
         }
         let is_reached = self == Evidence::Alive;
         Ok(Reply::Probed { is_reached })
@@ -126,11 +131,12 @@ impl Context {
                 votes.push(self.vote(NodeId(member.member.id), worker));
             }
         }
-        let mut missing = votes.len() / 2 + 1;
-        while missing > 0 {
+        let (majority, mut silent, mut is_verified) = (votes.len() / 2 + 1, 0, false);
+        while silent < majority || !is_verified {
             match votes.next().await {
                 Some(Evidence::Alive) => return Evidence::Alive,
-                Some(Evidence::Silent) => missing -= 1,
+                Some(Evidence::Silent) => (silent, is_verified) = (silent + 1, true),
+                Some(Evidence::NeverReached) => silent += 1,
                 Some(Evidence::Unknown) => {}
                 None => return Evidence::Unknown,
             }
@@ -171,7 +177,7 @@ impl Context {
         if self.prober.is_verified(worker, &address) {
             Evidence::Silent
         } else {
-            Evidence::Unknown
+            Evidence::NeverReached
         }
     }
 
@@ -193,6 +199,7 @@ impl Context {
         }
         match reply {
             Ok(Reply::Probed { is_reached: true }) => Evidence::Alive,
+            Ok(Reply::NeverReached) => Evidence::NeverReached,
             Ok(Reply::Probed { is_reached: false }) => Evidence::Silent,
             _ => Evidence::Unknown,
         }

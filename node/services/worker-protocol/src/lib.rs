@@ -211,6 +211,8 @@ pub enum Reply {
     },
     /// Whether this manager reaches another one, or the machine of a worker.
     Probed { is_reached: bool },
+    /// The worker's machine is silent, but this manager has not reached it before either.
+    NeverReached,
     /// How long workers have been silent.
     LastContacts {
         /// The ready workers. Empty if the leader's term has just begun.
