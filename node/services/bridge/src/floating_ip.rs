@@ -195,7 +195,9 @@ impl Addresses for KernelAddresses {
 
 fn link(address: IpAddr) -> Result<Link, String> {
     let found = Interfaces::read()?.link(address);
-    found.ok_or_else(|| "the address is not a host address on any of its subnets".to_owned())
+    found.ok_or_else(|| {
+        "the address is not on any of its subnets, or that interface has no link".to_owned()
+    })
 }
 
 fn cannot_send(error: io::Error) -> String {
