@@ -26,7 +26,7 @@ pub(crate) struct Forecast {
     pub(crate) view: ClusterView,
     /// In it, the leases of all lost workers have ended.
     pub(crate) context: LeaderContext,
-    /// Services that had no running task after one of theirs was stopped or lost.
+    /// Services that had too few running tasks after one of theirs was stopped or lost.
     pub(crate) interrupted: BTreeSet<ServiceId>,
 }
 
@@ -71,7 +71,7 @@ impl Forecast {
                 }
                 view.apply(change, now_ms);
             }
-            reduced.retain(|service| running(view, *service).next().is_none());
+            reduced.retain(|service| !serves(view, *service));
             self.interrupted.extend(reduced);
             if simulate_workers(view, now_ms) {
                 continue;
@@ -83,6 +83,28 @@ impl Forecast {
         }
         false
     }
+}
+
+/// The tasks that a service needs. A program that replicates its data is taken to need a quorum.
+pub(crate) fn needed_tasks(view: &ClusterView, service: ServiceId) -> usize {
+    let spec = view
+        .services
+        .get(&service)
+        .map(|service| &*service.current.spec);
+    spec.filter(|spec| {
+        spec.mode == Mode::Replicated
+            && spec.replicas >= 3
+            && advice::State::of(spec) == advice::State::Replicated
+    })
+    .map_or(1, |spec| {
+        crate::majorities::majority(spec.replicas as usize)
+    })
+}
+
+pub(crate) fn serves(view: &ClusterView, service: ServiceId) -> bool {
+    running(view, service)
+        .nth(needed_tasks(view, service) - 1)
+        .is_some()
 }
 
 pub(crate) fn running(view: &ClusterView, service: ServiceId) -> impl Iterator<Item = &Task> {

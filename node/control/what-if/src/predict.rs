@@ -1,7 +1,7 @@
 //! The effects of given faults on the cluster as it is now.
 
 use crate::callers::{Callers, is_split};
-use crate::forecast::{Forecast, HORIZON_MS, Work, is_job, is_out, pending, running};
+use crate::forecast::{Forecast, HORIZON_MS, Work, is_job, is_out, pending, running, serves};
 use crate::machines::{Machines, Selection};
 use crate::{Input, floating_ips, majorities, words};
 use api_types::what_if::{
@@ -248,6 +248,11 @@ fn service_effect(
         (
             ServiceOutage::UntilRepaired,
             "Out until the fault is repaired",
+        )
+    } else if !serves(&forecast.view, id) {
+        (
+            ServiceOutage::UntilRepaired,
+            "Without quorum until the fault is repaired",
         )
     } else if before == 0 {
         (

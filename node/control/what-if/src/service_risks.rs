@@ -1,7 +1,9 @@
 //! Services whose tasks all depend on one machine or zone, and what changes that.
 
 use crate::callers::Callers;
-use crate::forecast::{Forecast, HORIZON_MS, Work, is_job, is_out, pending, running};
+use crate::forecast::{
+    Forecast, HORIZON_MS, Work, is_job, is_out, needed_tasks, pending, running, serves,
+};
 use crate::machines::{Domain, Machines};
 use crate::majorities::majority;
 use crate::risks::{Causes, is_safe, risk};
@@ -157,6 +159,9 @@ fn failure_risk(
     });
     let (causes, effect) = match causes(machines, now, service.id) {
         _ if is_out(now, service) || is_out(settled, service) => (None, "it has no running task."),
+        None if !serves(settled, service.id) && needed_tasks(now, service.id) > 1 => {
+            (None, "it has no quorum.")
+        }
         Some(causes) if is_failing && !causes.is_empty() => {
             (Some(causes), "it is out: its other tasks fail.")
         }
@@ -171,7 +176,7 @@ fn failure_risk(
 
 fn causes<'a>(machines: &Machines<'a>, view: &ClusterView, service: ServiceId) -> Causes<'a> {
     let copies = running(view, service).filter_map(|task| machines.of_worker(task.worker?));
-    machines.causes(&Vec::from_iter(copies), 1)
+    machines.causes(&Vec::from_iter(copies), needed_tasks(view, service))
 }
 
 /// For each service that the loss of a domain stops: whether it runs again without that domain.
@@ -208,10 +213,7 @@ fn try_domains<'a>(
         }
         let mut explainer = None;
         for service in hit.iter().filter_map(|id| settled.view.services.get(id)) {
-            outcomes.insert(
-                (service.id, domain),
-                running(&after.view, service.id).next().is_some(),
-            );
+            outcomes.insert((service.id, domain), serves(&after.view, service.id));
             let Some(task) = pending(&after.view, service.id) else {
                 continue;
             };

@@ -526,3 +526,15 @@ fn selector_without_a_machine_is_an_error() {
         assert_eq!(code(vec!["m1".to_owned(); count]), Code::InvalidArgument);
     }
 }
+
+#[test]
+fn a_program_that_replicates_its_data_needs_a_quorum() {
+    let mut input = cluster("aaa", 3);
+    input.service("etcd", 3, |spec| {
+        spec.labels = [("seaworthy.state".into(), "replicated".into())].into();
+        spec.placement.constraints = vec!["node.name != m3".to_owned()];
+    });
+    assert_eq!(input.ask("m1", "", "").outages, ["service/etcd"]);
+    assert!(input.ask("m2", "", "").outages.is_empty());
+    assert_eq!(input.risk("service/etcd").causes, ["m1"]);
+}
