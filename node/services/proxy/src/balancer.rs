@@ -127,6 +127,7 @@ fn is_listed(table: &Table, ranges: &[String], peer: &str) -> bool {
     };
     let is_inside = || {
         table.containers.contains_key(&ip)
+            || table.floating_ips.contains(&ip)
             || table.peers.values().any(|host| parse_ip(host) == Some(ip))
     };
     let mut ranges = ranges.iter().filter_map(|text| parse_range(text));

@@ -21,6 +21,7 @@ fn trusting(range: &str, forwarded: bool) -> Table {
     Table {
         balancer: Some(balancer),
         peers: [(WorkerId(1), "10.0.0.9".to_owned())].into(),
+        floating_ips: [std::net::IpAddr::from([10, 0, 0, 100])].into(),
         ..Table::default()
     }
 }
@@ -57,6 +58,7 @@ fn the_client_is_the_last_untrusted_address() {
 #[test]
 fn a_machine_of_the_cluster_is_trusted_only_by_its_own_address() {
     assert!(!is_trusted(&trusting("10.0.0.0/8", false), "10.0.0.9:1"));
+    assert!(!is_trusted(&trusting("10.0.0.0/8", false), "10.0.0.100:1"));
     assert!(is_trusted(&trusting("10.0.0.9", false), "10.0.0.9:1"));
 }
 

@@ -49,6 +49,9 @@ pub struct Table {
     /// The workers that managers have marked unreachable or down.
     #[serde(default)]
     pub unreachable: BTreeSet<WorkerId>,
+    /// Tasks in the network of a holder can connect from these addresses.
+    #[serde(default)]
+    pub floating_ips: BTreeSet<IpAddr>,
 }
 
 /// The state of the worker that made a table. It matters to a proxy that outlives its worker.

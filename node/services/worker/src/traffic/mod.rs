@@ -287,6 +287,7 @@ impl Catalog {
             peers: self.workers.clone(),
             worker_addresses: self.worker_addresses(),
             unreachable: self.unreachable.clone(),
+            floating_ips: self.floating_ips.iter().map(|ip| ip.address).collect(),
             ..Table::default()
         };
         table.remove_ports(&local.task_ports, "used by a task of this worker");
