@@ -64,7 +64,9 @@ impl<'a> Affinity<'a> {
         };
         let peers = self.graph.peers(&own.current.spec.name);
         let others = self.services.iter().copied().filter(|other| {
-            other.id != id && self.graph.peers(&other.current.spec.name).first() == peers.first()
+            let name = &other.current.spec.name;
+            other.id != id && self.graph.peers(name).first() == peers.first()
+                || peers.is_empty() && self.calls_only(own, name)
         });
         let others = Vec::from_iter(others.take(COMPARED_MAX));
         if peers.is_empty() {
@@ -85,6 +87,15 @@ impl<'a> Affinity<'a> {
             )
         });
         ranks.collect()
+    }
+
+    /// Whether `own` calls `peer` and no other member of its group, and so fails with it.
+    fn calls_only(&self, own: &Service, peer: &str) -> bool {
+        let called = self.graph.dependencies(&own.current.spec.name);
+        called
+            .map(|(name, _)| name)
+            .filter(|name| self.graph.are_peers(name, peer))
+            .eq([peer])
     }
 
     fn together(

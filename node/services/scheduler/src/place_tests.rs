@@ -622,6 +622,16 @@ fn a_stack_stays_together_while_stacks_replicas_and_peers_spread() {
 }
 
 #[test]
+fn a_service_joins_the_only_peer_that_it_calls() {
+    let mut specs = [member("a-k1", 1), member("a-k2", 2), member("a-ui", 3)];
+    for broker in &mut specs[..2] {
+        broker.placement.peer_group = Some("k".to_owned());
+    }
+    specs[2].depends_on = vec!["a-k2".to_owned()];
+    assert_eq!(deploy(&mut cluster(3), &specs), [1, 2, 2]);
+}
+
+#[test]
 fn the_first_service_goes_where_the_whole_stack_fits() {
     for at_once in [1, 3] {
         let mut view = cluster(3);

@@ -175,7 +175,6 @@ impl Run<'_> {
     async fn apply(&mut self, specs: &mut [Spec]) -> Result<(), Error> {
         self.load(specs).await?;
         self.check_origin()?;
-        self.follow_feature_level(specs).await?;
         self.check_volumes(specs).await?;
         self.check_external(specs).await?;
         let images = StackImages {
@@ -186,6 +185,8 @@ impl Run<'_> {
             context: self.context,
         };
         Box::pin(images.resolve(specs)).await?;
+        // Only now are all volumes known, and they decide which services are peers.
+        self.follow_feature_level(specs).await?;
         if !self.stack.builds.is_empty() {
             self.deadline = self.remote.clock.now().plus(self.options.wait_timeout);
         }
