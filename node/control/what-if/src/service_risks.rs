@@ -77,6 +77,7 @@ pub(crate) fn add<'a>(
         Trial::run(machines, &settled, &exposed),
         Callers::new(input),
     );
+    let usage = ClusterUsage::new(view, &settled.context);
     let moves = Remedy::for_scattered_volumes(
         services().map(|service| &*service.current.spec),
         |name| {
@@ -84,6 +85,12 @@ pub(crate) fn add<'a>(
             Some(view.workers.get(&worker)?.name.clone())
         },
         |mount| mount.worker_path.is_some(),
+        |name, spec| {
+            let worker = view.workers.values().find(|worker| worker.name == name)?;
+            let id = input.state.fleet.service(&spec.name)?.id;
+            Requirements::new(id, spec).is_eligible(worker).ok()?;
+            Some(usage.free(worker))
+        },
     );
     for service in exposed.into_iter().chain(leased) {
         let (id, name) = (service.id, &service.current.spec.name);

@@ -14,6 +14,7 @@ mod text;
 pub use override_file::OverrideFile;
 pub use remedy::{
     Placement, Remedy, Rollout, Zones, cache_paths, has_host_mounts, has_outside_clients,
+    with_tasks,
 };
 pub use state::State;
 pub use text::Advice;

@@ -3,7 +3,7 @@
 use crate::State;
 use service::Spec;
 use service::constraint::Constraint;
-use service::spec::{Mode, Mount, OnFailure, Order};
+use service::spec::{Amounts, Mode, Mount, OnFailure, Order};
 use std::collections::BTreeMap;
 
 const ZONE: &str = "zone";
@@ -143,11 +143,13 @@ impl Remedy {
     }
 
     /// By service: the moves after which fewer machines can stop its stack. `machine_of` locates a
-    /// volume. Replicas and peers are meant to be apart, and stay where they are.
+    /// volume. Replicas and peers are meant to be apart, and stay where they are. `room` has what
+    /// is not reserved on a machine, if a service may run there: a task must follow its volume.
     pub fn for_scattered_volumes<'a>(
         specs: impl Iterator<Item = &'a Spec>,
         machine_of: impl Fn(&str) -> Option<String>,
         is_worker_path: impl Fn(&Mount) -> bool,
+        room: impl Fn(&str, &Spec) -> Option<Amounts>,
     ) -> BTreeMap<String, Remedy> {
         let mut stacks: BTreeMap<&str, BTreeMap<String, Vec<&Spec>>> = BTreeMap::new();
         for spec in specs.filter(|spec| spec.placement.peer_group.is_none()) {
@@ -163,16 +165,34 @@ impl Remedy {
         let is_fixed = |spec: &&Spec| {
             let mut rules = spec.placement.constraints.iter();
             rules.any(|rule| !rule.starts_with("node.platform"))
+                || spec.container.host_network
+                || !spec.host_ports().is_empty()
                 || !spec.container.devices.is_empty()
                 || spec.container.binds.iter().any(|bind| bind.is_local_data())
                 || spec.volumes.iter().any(&is_worker_path)
         };
         let mut remedies = BTreeMap::new();
+        let mut incoming: BTreeMap<String, Amounts> = BTreeMap::new();
         for machines in stacks.into_values() {
             let mut machines = Vec::from_iter(machines);
             machines.sort_by_key(|(_, specs)| (specs.iter().any(is_fixed), specs.len()));
             let (target, _) = machines.pop().expect("each stack has a volume");
-            machines.retain(|(_, specs)| !specs.iter().any(is_fixed));
+            let taken = incoming.entry(target.clone()).or_default();
+            machines.retain(|(_, specs)| {
+                let needed = specs
+                    .iter()
+                    .fold(*taken, |sum, spec| with_tasks(sum, spec, spec.replicas));
+                let is_enough = |free: Amounts| {
+                    needed.cpu_milli <= free.cpu_milli && needed.memory_bytes <= free.memory_bytes
+                };
+                let can_move = specs
+                    .iter()
+                    .all(|spec| !is_fixed(spec) && room(&target, spec).is_some_and(is_enough));
+                if can_move {
+                    *taken = needed;
+                }
+                can_move
+            });
             for spec in machines.into_iter().flat_map(|(_, specs)| specs) {
                 let remedy = Remedy::Colocate {
                     volume: spec.volumes[0].of_slot(1).volume,
@@ -254,4 +274,14 @@ pub fn has_outside_clients(spec: &Spec) -> bool {
 /// Whether it mounts files or devices that other workers may lack.
 pub fn has_host_mounts(spec: &Spec) -> bool {
     !spec.container.devices.is_empty() || spec.container.binds.iter().any(|bind| !bind.shared)
+}
+
+/// `sum` and the reservations of so many tasks.
+pub fn with_tasks(sum: Amounts, spec: &Spec, tasks: u32) -> Amounts {
+    let each = spec.resources.reservations;
+    let add = |sum: u64, each: u64| sum.saturating_add(each.saturating_mul(u64::from(tasks)));
+    Amounts {
+        cpu_milli: add(sum.cpu_milli, each.cpu_milli),
+        memory_bytes: add(sum.memory_bytes, each.memory_bytes),
+    }
 }

@@ -68,8 +68,8 @@ impl Remedy {
             ),
             Remedy::Colocate { volume, machine } => Advice::new(
                 format!("Move the volumes of {who} to {machine}"),
-                "Each machine that has a volume of a stack can stop it, so keep them on one, if \
-                 it has the capacity. A service is down while its volumes move.",
+                "Each machine that has a volume of a stack can stop it, so keep them on one. \
+                 A service is down while its volumes move.",
             )
             .run(&format!("volume move {volume} {machine}")),
             Remedy::MoveVolume => Advice::new(

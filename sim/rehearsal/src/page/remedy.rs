@@ -7,7 +7,7 @@ use blueprint::{Blueprint, Machine, Service};
 use service::Spec;
 use service::constraint::Constraint;
 use service::container::Bind;
-use service::spec::Mode;
+use service::spec::{Amounts, Mode};
 use std::collections::BTreeSet;
 
 /// The changes of its own subject that `effect` calls for.
@@ -140,9 +140,29 @@ fn of_all_replicas(cluster: &Blueprint, service: &Service) -> Vec<Remedy> {
         cluster.services.iter().map(|other| &other.spec),
         |volume| cluster.volumes.get(volume).cloned(),
         blueprint::is_worker_path,
+        |name, spec| room(cluster, name, spec),
     );
     remedies.extend(moves.remove(&spec.name));
     remedies
+}
+
+/// What is not reserved on a machine that may run `spec`. Tasks without a place may be there.
+fn room(cluster: &Blueprint, name: &str, spec: &Spec) -> Option<Amounts> {
+    let allowed = workers(cluster, &spec.placement.constraints);
+    let capacity = allowed.iter().find(|worker| worker.name == name)?.capacity;
+    let mut reserved = Amounts::default();
+    for Service { spec, tasks, .. } in &cluster.services {
+        let elsewhere = tasks.iter().filter(|machine| *machine != name).count();
+        reserved = advice::with_tasks(
+            reserved,
+            spec,
+            spec.replicas.saturating_sub(elsewhere as u32),
+        );
+    }
+    Some(Amounts {
+        cpu_milli: capacity.cpu_milli.saturating_sub(reserved.cpu_milli),
+        memory_bytes: capacity.memory_bytes.saturating_sub(reserved.memory_bytes),
+    })
 }
 
 /// With the user's own constraints, network and mounts, for which a blueprint has stand-ins.

@@ -193,6 +193,16 @@ fn scattered_volumes_move_to_the_service_that_cannot() {
     }
     let all = after_power_loss(&cluster, &[effect("web", 60_000, &[hit(1, 1)])]);
     assert_eq!(all[0].title, "Move the volumes of web to b1");
+
+    cluster.services[1].tasks = vec!["c1".to_owned()];
+    for service in &mut cluster.services {
+        service.spec.resources.reservations.cpu_milli = 2_500;
+    }
+    let all = after_power_loss(&cluster, &[effect("web", 60_000, &[hit(1, 1)])]);
+    assert!(
+        all.iter().all(|advice| advice.commands.is_empty()),
+        "{all:?}"
+    );
 }
 
 #[test]
