@@ -91,6 +91,27 @@ impl LimitResult {
                 limits.push(limit);
             }
         }
+        // Clients reach a public service only through the entrance.
+        let subjects = stage.subjects();
+        let of_public = limits.iter().filter(|limit| {
+            subjects
+                .iter()
+                .any(|watched| watched.is_public && watched.subject == limit.subject)
+        });
+        let strictest = of_public.map(|limit| limit.max_ms).min();
+        if let Some(max_ms) = strictest
+            && subjects
+                .iter()
+                .any(|watched| watched.subject == Subject::Entrance)
+            && !texts.iter().any(|text| text.starts_with("entrance="))
+        {
+            limits.retain(|limit| limit.subject != Subject::Entrance);
+            limits.push(LimitResult {
+                subject: Subject::Entrance,
+                max_ms,
+                exceeded_by: Vec::new(),
+            });
+        }
         Ok(limits)
     }
 

@@ -69,7 +69,8 @@ fn effect<'a>(result: &'a Rehearsal, outage: usize, subject: &str) -> &'a Effect
 
 fn both_weak_points_of_the_example_are_found_and_replayed() {
     let stage = example("compose.yaml", false);
-    let result = run(&stage, &["machine:w1", "machine:w3"], &["5s"]);
+    let result = run(&stage, &["machine:w1", "machine:w3"], &["web=5s"]);
+    assert!(exceeded(&result).contains(&"entrance machine:w1".to_owned()));
     let labels = Vec::from_iter(result.subjects.iter().map(|watched| &*watched.label));
     assert_eq!((labels[0], &labels[3..]), ("web", &["entrance"][..]));
     for (outage, cause) in ["shop-db", "shop-search"].into_iter().enumerate() {

@@ -199,7 +199,13 @@ fn of_limit(limit: &LimitResult, result: &Rehearsal) -> Finding {
         limit.exceeded_by.contains(&row.outage.name) && row.effects.iter().any(exceeds)
     });
     let measured = Vec::from_iter(measured.map(|row| row.outage.name.clone()));
-    let text = if is_good {
+    let mut counted = result
+        .outages
+        .iter()
+        .filter(|row| result.are_chosen || row.outage.is_single());
+    let text = if is_good && counted.any(|row| row.effects.iter().any(exceeds)) {
+        format!("The limit of {seconds} s for {name} holds, apart from accepted risks.")
+    } else if is_good {
         format!("The limit of {seconds} s for {name} holds.")
     } else if measured.is_empty() {
         format!("The limit of {seconds} s for {name} is not met: its downtime is unknown.")

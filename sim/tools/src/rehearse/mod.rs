@@ -60,6 +60,11 @@ impl Options {
     pub fn stage(&self, cluster: blueprint::Blueprint) -> Result<Stage, String> {
         let mut stage = Stage::new(cluster)?;
         stage.outage_length = self.outage_length;
+        if let Some(length) = self.outage_length {
+            stage
+                .notes
+                .push(format!("Each fault is repaired after {length:?}."));
+        }
         stage.has_keys |= self.keys || self.limits_keys();
         Ok(stage)
     }
