@@ -12,7 +12,7 @@ from threading import Event
 
 import pytest
 
-from harness import expect, registry, until
+from harness import Failure, expect, registry, until
 from harness.network import GATEWAY, SUBNET, ip
 
 V4, V6 = f"{SUBNET}.100", "fd00:5ea::100"
@@ -106,10 +106,14 @@ def test_it_survives_a_power_loss_and_a_partition(web, address, router):
         first.boot()
         add_ipv6(first)
         until("three candidates", lambda: len(web.json("floating-ip ls")["floating_ips"][0]["candidates"]) == 3)
+        # Its manager must vote in the next failover.
+        first.cli("cluster health", seconds=60)
     assert holders(web, address) == [second]
 
     second.host.unplug()
     until("the address has moved again", lambda: serves(address), 15)
+    until("the managers have replaced the holder",
+          lambda: first.json("floating-ip ls")["floating_ips"][0]["holder"] != second.name, ignore=[Failure])
     second.host.heal()
     settled(web, address, unlike=second)
     web.cli(f"floating-ip rm {address}", seconds=20)
