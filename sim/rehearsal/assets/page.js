@@ -109,7 +109,7 @@ function wordsOf(cell) {
   if (cell.grade === "failing") return [`${percent} % of calls`, "keep failing"];
   if (worst.ms === undefined) return [time(worst), usual.ms !== undefined && `usually ${time(usual)}`];
   const failed = cell.failed_calls?.worst;
-  return [time(worst) + (cell.unknown.length ? " or more" : ""), worst.ms > 0 && cell.row.runs > 1 && `usually ${time(usual)}`, percent ? `${percent} % keep failing` : failed > 0 && counted(failed, "failed call")];
+  return [time(worst) + (cell.unknown.length ? " (uncertain)" : ""), worst.ms > 0 && cell.row.runs > 1 && `usually ${time(usual)}`, percent ? `${percent} % keep failing` : failed > 0 && counted(failed, "failed call")];
 }
 
 function matrixRow(title, outages, shown, className = "") {
@@ -195,7 +195,7 @@ function showDetail(cell) {
   const facts = [
     ...cell.facts.map((fact) => FACTS[fact.kind](fact, subject)),
     ...cell.data_at_risk.map((risk) => `${dataName(risk, subject)} on ${listed(risk.machines)}: ${risk.is_lost ? "lost, unless there is a backup" : "out of reach until the repair"}.`),
-    ...cell.unknown.map((reason) => `It may be worse. ${reason}`),
+    ...cell.unknown,
     subject.kind === "entrance" && "Clients of this address reach no service while its machine is down.",
     cell.limit && `This does not meet your limit of ${cell.limit.max_ms / 1000} s.`,
   ];

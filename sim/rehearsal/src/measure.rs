@@ -1,7 +1,7 @@
 //! The figures of one run, from what callers and machines have recorded.
 
 use crate::layout::{Partition, pending};
-use crate::{Damage, DataAtRisk, Downtime, Fact, Layout, Stage, Subject};
+use crate::{Damage, DataAtRisk, Downtime, Fact, Layout, Stage, StagedService, Subject};
 use serde::{Deserialize, Serialize};
 use service::status::Phase;
 use state::ClusterState;
@@ -215,12 +215,20 @@ impl Evidence<'_> {
         let others = others.iter().map(|other| other.spec.name.clone());
         let failing = others.filter(|other| self.failed_calls(other) > 0);
         let mut facts = Vec::from_iter(failing.map(|service| Fact::Needs { service }));
-        if own.spec.volumes.iter().any(|mount| !mount.read_only) {
-            let full = self.damage.full.iter();
-            let full = full.filter(|machine| self.layout.machines_of(name).contains(machine));
-            facts.extend(full.cloned().map(|machine| Fact::DiskFull { machine }));
-        }
+        facts.extend(
+            self.full_disk(own)
+                .map(|machine| Fact::DiskFull { machine }),
+        );
         facts
+    }
+
+    /// A machine on which the service writes to a full disk.
+    fn full_disk(&self, service: &StagedService) -> Option<String> {
+        let writes = service.spec.volumes.iter().any(|mount| !mount.read_only);
+        let mut machines = self.layout.machines_of(&service.spec.name).iter();
+        machines
+            .find(|machine| writes && self.damage.full.contains(*machine))
+            .cloned()
     }
 
     /// What is unknown about a service, or about one that it needs.
@@ -242,6 +250,12 @@ impl Evidence<'_> {
         }
         for service in self.stage.with_dependencies(name) {
             reasons.extend_from_slice(&service.unknown);
+            if self.full_disk(service).is_some() {
+                let label = self.stage.label(&service.spec.name);
+                reasons.push(format!(
+                    "What {label} does on a full disk is not simulated: all its requests are assumed to fail."
+                ));
+            }
             for server in &service.may_need {
                 // Without a caller, no request to it crosses a cut link.
                 let is_cut = !self.damage.links.is_empty() && is_hit(server);

@@ -118,7 +118,7 @@ pub struct Effect {
     pub subject: Subject,
     pub downtime: Spread<Downtime>,
     /// What could not be read or is not simulated, in sentences. Unless this is empty, the real
-    /// effect may be worse than the figures.
+    /// effect may differ from the figures.
     pub unknown: Vec<String>,
     /// Of five calls a second. None for [`Subject::Entrance`]. With
     /// [`Downtime::UntilRepaired`] or [`Fact::KeepsFailing`], it shows only how long the run was.

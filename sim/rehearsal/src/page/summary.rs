@@ -77,7 +77,7 @@ fn table(worst: &[(&Outage, &Effect)], result: &Rehearsal) -> String {
         let [usual, worst] =
             [effect.downtime.usual, effect.downtime.worst].map(|time| match time {
                 _ if Grade::of(effect) == Grade::Unknown => "unknown".to_owned(),
-                Downtime::Ms(_) if !effect.unknown.is_empty() => format!("{time} or more"),
+                Downtime::Ms(_) if !effect.unknown.is_empty() => format!("{time} (uncertain)"),
                 _ => time.to_string(),
             });
         rows.push([result.label(&effect.subject), usual, worst, failed, cause]);

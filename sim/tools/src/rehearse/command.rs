@@ -194,7 +194,7 @@ fn replay(stage: &Arc<Stage>, outages: &[String], seed: u64) -> Result<(String, 
             failed.unwrap_or_default()
         );
         for reason in &figures.unknown {
-            println!("    It may be longer. {reason}");
+            println!("    Uncertain: {reason}");
         }
     }
     for failure in &report.failures {
