@@ -17,7 +17,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Mutex;
 use std::time::Duration;
 use worker::floating_ip::{Addresses, LIFETIME, Outcome};
-use worker_protocol::floating_ip::FloatingIp;
+use worker_protocol::floating_ip::{FloatingIp, FloatingIpPhase};
 
 /// API callers only choose among the programs that root has installed here.
 const HOOKS: &str = "/etc/seaworthy/floating-ip.d";
@@ -85,6 +85,14 @@ impl Addresses for KernelAddresses {
             match &ip.hook {
                 Some(name) => drop(self.hook_path(name).await?),
                 None => drop(link(ip.address)?),
+            }
+            // With a hook there is no probe, because a cloud responds for every address.
+            if ip.hook.is_some() && ip.phase == FloatingIpPhase::New {
+                let version = if ip.address.is_ipv4() { 4 } else { 6 };
+                let line = format!("ip -{version} route show via {}", ip.address);
+                if !self.host.run(&line, "").await?.trim().is_empty() {
+                    return Err("the address is that of its router".to_owned());
+                }
             }
             let is_present = Interfaces::read()?.owner(ip.address).is_some();
             if is_present && !self.is_floating(ip.address).await? {
