@@ -61,7 +61,7 @@ fn load(line: &str, compose: &str, machines: &str) -> Result<Blueprint, String> 
     }
     let command = Command::try_parse_from(format!("storm {line}").split_whitespace()).unwrap();
     let files = Memory(&[("c.yaml", compose), ("m.toml", machines)]);
-    let redis = r#"{"images": {"redis:7": {"volumes": ["/data"], "ports": [6379],
+    let redis = r#"{"errors": {}, "images": {"redis:7": {"volumes": ["/data"], "ports": [6379],
         "health": {"check": {"exec": {"command": ["ping"]}}}}}}"#;
     command.input.load_with(&files, BTreeMap::new(), &|_| {
         serde_json::from_str(redis).unwrap()
