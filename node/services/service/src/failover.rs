@@ -13,6 +13,7 @@ const LEASE_MS_MAX: u64 = 30_000;
 /// When the tasks of a lost machine are replaced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(rename = "FailoverPolicy")]
 pub struct Failover {
     /// How long a lost task may return before it is replaced, milliseconds. Changes start no
     /// rollout.

@@ -48,8 +48,10 @@ const LATER: &[Later] = &[
     ("Upcoming.reservations", with_upcoming),
     ("Upcoming.volumes", with_upcoming),
     ("Spec.failover", |spec| spec.failover.delay_ms = 1),
-    ("Failover.delay_ms", |spec| spec.failover.delay_ms = 1),
-    ("Failover.lease_ms", |spec| spec.failover.lease_ms = Some(1)),
+    ("FailoverPolicy.delay_ms", |spec| spec.failover.delay_ms = 1),
+    ("FailoverPolicy.lease_ms", |spec| {
+        spec.failover.lease_ms = Some(1)
+    }),
     ("Container.alias_checks", with_alias_check),
     ("RoutingCheck.port", with_alias_check),
     ("RoutingCheck.path", with_alias_check),
