@@ -121,7 +121,7 @@ pub enum Checker {
     Calls,
     /// Requests and responses arrive unchanged, at a task of the right service.
     Delivery,
-    /// A connection to a task lasts as long as the task, the proxies and the network, but no longer.
+    /// A connection lasts as long as its task, the proxies and the network, but no longer.
     Connections,
     /// A worker starts and reports only what is on its disk.
     WorkerDurability,
