@@ -100,12 +100,12 @@ fn describe_task(fleet: &Fleet, service: &Service, task: &Task) -> String {
     }
     let worker = task.worker.and_then(|id| fleet.view.workers.get(&id));
     if !task.state.is_end() && worker.is_some_and(|worker| worker.unreachable_ms.is_some()) {
-        let fate = if task.is_lost() {
+        let outcome = if task.is_lost() {
             "so the task is presumed dead"
         } else {
             "but the task is kept until it is down"
         };
-        text += &format!("; {node} is unreachable, {fate}");
+        text += &format!("; {node} is unreachable, {outcome}");
     } else if task.is_lost() && task.is_single_writer() && !task.needs_lease {
         text += &format!(
             "; {node} is down, but the task may still run there and holds its volume: \
