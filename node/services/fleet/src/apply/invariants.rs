@@ -51,7 +51,13 @@ impl Fleet {
         for name in new.volumes.differences(&old.volumes) {
             self.check_marked(&Key::Volume(name.clone()));
             if let Some((old, new)) = old.volumes.get(name).zip(new.volumes.get(name)) {
-                let has_moved = old.worker.is_some() && old.worker != new.worker;
+                // A removed worker that joins again has a new id, but the same disk.
+                let removed = old.worker.and_then(|id| before.view.removed.get(&id));
+                let joined = new.worker.and_then(|id| self.worker_details.get(&id));
+                let is_same_disk = removed
+                    .zip(joined)
+                    .is_some_and(|(removed, joined)| removed.incarnation == joined.incarnation);
+                let has_moved = old.worker.is_some() && old.worker != new.worker && !is_same_disk;
                 if has_moved || old.copy.is_some() && old.copy != new.copy {
                     assert!(
                         matches!(command, Command::VolumeCopied { .. }),
