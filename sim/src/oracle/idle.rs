@@ -76,7 +76,9 @@ pub(crate) async fn check(cluster: &Cluster) -> Result<(), Failure> {
 
 /// Something that a process holds without a reason.
 fn excess(cluster: &Cluster, process: &ProcessName) -> Option<String> {
-    let held = &locked(&cluster.resources.0)[process];
+    let all = locked(&cluster.resources.0);
+    // A machine may have disabled its removed manager meanwhile.
+    let held = all.get(process)?;
     for purpose in Purpose::ALL {
         let usage = held
             .budget
