@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const LEVELS: [&[&str]; 7] = [
     &["foundation"],
     &["replication"],
-    &["keys", "services", "streams"],
+    &["keys", "services", "streams", "volumes"],
     &["control"],
     &["recovery"],
     &["interfaces"],
@@ -21,7 +21,7 @@ const LEVELS: [&[&str]; 7] = [
 const BELOW_THEIR_CALLERS: [&str; 2] = ["api-types", "client"];
 
 /// Crates without a clock, a socket or a task: they must not wait for `rt` in a build.
-const PURE: [&str; 19] = [
+const PURE: [&str; 20] = [
     "cluster-types",
     "compose",
     "worker-protocol",
@@ -29,6 +29,7 @@ const PURE: [&str; 19] = [
     "advice",
     "api-types",
     "base",
+    "block",
     "blueprint",
     "fleet",
     "identity",

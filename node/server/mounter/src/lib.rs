@@ -1,0 +1,1 @@
+//! Mounts replicated volumes for a worker.

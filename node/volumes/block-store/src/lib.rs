@@ -1,0 +1,1 @@
+//! One replica of a volume on disk: a sparse image with checksums.

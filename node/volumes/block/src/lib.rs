@@ -1,0 +1,1 @@
+//! The log entries, the state and the local protocol of a replicated volume.

@@ -1,0 +1,1 @@
+//! The storage process, which runs a worker's replicas of volumes.
