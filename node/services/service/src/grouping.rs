@@ -189,7 +189,12 @@ fn have_roles(group: &[&Spec], graph: &Graph) -> bool {
 fn work_together(group: &[&Spec], graph: &Graph) -> bool {
     // A pair has no quorum to keep, so its data on two machines would only double the risk.
     if group.len() == 2 && !group[0].volumes.is_empty() {
-        return mutual_port(group[0], group, graph).is_some();
+        let calls = |from: &Spec, to: &Spec| {
+            graph
+                .dependencies(&from.name)
+                .any(|(name, _)| name == to.name)
+        };
+        return calls(group[0], group[1]) && calls(group[1], group[0]);
     }
     let mut callers: BTreeMap<&str, usize> = BTreeMap::new();
     for (called, _) in group.iter().flat_map(|spec| graph.dependencies(&spec.name)) {
@@ -235,6 +240,7 @@ fn services_with_volumes_are_peers_only_if_they_replicate() {
         ("pg-master pg-slave", "postgres", "pg-master", "", 2),
         ("pg pg-replica1", "postgres", "pg", "", 2),
         ("pg-primary pg-secondary", "postgres", "db", "", 0),
+        ("pg-0 pg-1", "postgres", "pg-0', 's-pg-1", "", 2),
         ("east west", "store", "db", "replicated", 2),
     ] {
         let mut specs = Vec::from_iter(names.split(' ').map(|name| {
