@@ -158,6 +158,9 @@ pub struct TaskInfo {
     pub assigned_ms: Option<u64>,
     /// Time of the last state change.
     pub changed_ms: u64,
+    /// When the task was first reported to have a process, after the pull of its image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub launched_ms: Option<u64>,
     /// When the task was first reported as running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub running_since_ms: Option<u64>,

@@ -136,6 +136,9 @@ pub struct Task {
     pub assigned_ms: Option<u64>,
     /// When its state last changed, milliseconds.
     pub changed_ms: u64,
+    /// When it was first reported to have a process, milliseconds. Recorded from level `V0_2`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub launched_ms: Option<u64>,
     /// When it was first reported as running, milliseconds.
     pub running_since_ms: Option<u64>,
     /// Whether it ran, but its process has ended or is not healthy again yet: its worker restarts

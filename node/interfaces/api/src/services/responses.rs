@@ -112,6 +112,7 @@ pub(crate) fn task_info(fleet: &Fleet, task: &Task) -> TaskInfo {
         created_ms: task.created_ms,
         assigned_ms: task.assigned_ms,
         changed_ms: task.changed_ms,
+        launched_ms: task.launched_ms,
         running_since_ms: task.running_since_ms,
         attempts: note.attempts,
         exit: note.exit,

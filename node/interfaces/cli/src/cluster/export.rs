@@ -25,6 +25,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const CONTAINERS_LABEL: &str = "seaworthy.containers";
 /// On a worker: the name of the manager on its machine.
 const MANAGER_LABEL: &str = "seaworthy.manager";
+/// A container whose image is present has its process within this time. The rest was a pull.
+const LAUNCH_MS_MAX: u64 = 1_000;
 
 /// The name of the machine of each voting manager.
 type MachineNames = BTreeMap<String, String>;
@@ -289,9 +291,14 @@ fn add_services(
     blueprint.note_names(what, &unchecked);
 }
 
-/// The median time from the assignment of a task until it ran, with the pull of its image.
+/// The median time from the assignment of a task until it ran. The pull of its image does not
+/// count, because a replacement finds the image on a standby worker.
 fn start_ms(tasks: &[&TaskInfo]) -> Option<u64> {
-    let time = |task: &&TaskInfo| task.running_since_ms?.checked_sub(task.assigned_ms?);
+    let time = |task: &&TaskInfo| {
+        let pulled_ms = task.launched_ms.unwrap_or(0).saturating_sub(LAUNCH_MS_MAX);
+        task.running_since_ms?
+            .checked_sub(task.assigned_ms?.max(pulled_ms))
+    };
     let mut times = Vec::from_iter(tasks.iter().filter_map(time));
     times.sort_unstable();
     times.get(times.len() / 2).copied()

@@ -149,6 +149,10 @@ impl Fleet {
         if moves {
             task.state = seen.state;
             task.changed_ms = at.time_ms;
+            let has_process = matches!(seen.state, State::Starting | State::Running);
+            if has_process && at.feature_level >= base::feature_level::V0_2 {
+                task.launched_ms.get_or_insert(at.time_ms);
+            }
             if seen.state == State::Running {
                 task.running_since_ms.get_or_insert(at.time_ms);
             }
