@@ -47,6 +47,20 @@ impl Graph {
                 }
             }
         }
+        for spec in specs.iter().filter(|spec| has_address_in_file(spec)) {
+            // The address cannot be read, so it may be that of any store of the stack.
+            let callers = BTreeSet::from_iter(graph.callers(&spec.name));
+            let stores = Vec::from_iter(specs.iter().filter(|other| {
+                other.stack == spec.stack
+                    && other.image != spec.image
+                    && !other.volumes.is_empty()
+                    && may_reach(&spec.networks(), &other.networks())
+                    && !callers.contains(other.name.as_str())
+            }));
+            for store in stores {
+                graph.add(&spec.name, &store.name, None);
+            }
+        }
         graph.peer_groups = grouping::peer_groups(&specs, &graph);
         for (index, names) in graph.peer_groups.iter().enumerate() {
             for name in names {
@@ -246,6 +260,12 @@ fn scan<'a>(
     found
 }
 
+/// Whether a service of a stack has a variable such as `DATABASE_URL_FILE`.
+fn has_address_in_file(spec: &Spec) -> bool {
+    let mut keys = spec.env.keys().filter_map(|key| key.strip_suffix("_FILE"));
+    spec.stack.is_some() && keys.any(|key| key.ends_with("DSN") || is_address_key(key))
+}
+
 fn is_address_key(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
     // `ALLOWED_HOSTS` and the like name its callers.
@@ -300,6 +320,22 @@ mod tests {
             let found = graph.dependencies("s-web").next();
             assert_eq!(found, port.map(|port| ("s-db", port)), "{env}");
         }
+    }
+
+    #[test]
+    fn an_address_in_a_file_may_name_any_service_with_a_volume() {
+        let spec = |name: &str, more: &str| {
+            let text = format!("name = '{name}'\nstack = 's'\nimage = '{name}'\n{more}");
+            toml::from_str::<Spec>(&text).unwrap()
+        };
+        let specs = [
+            spec("db", "volumes = [{ volume = 'data', target = '/data' }]"),
+            spec("web", "env = { DATABASE_URL_FILE = '/run/secrets/url' }"),
+            spec("mail", "env = { PASSWORD_FILE = '/run/secrets/password' }"),
+        ];
+        let graph = Graph::new(&specs);
+        assert_eq!(graph.callers("db"), ["web"]);
+        assert!(graph.callers("mail").is_empty());
     }
 
     #[test]
