@@ -74,7 +74,7 @@ pub const DUPLICATES: [(&str, &str); 29] = [
     ("darling_macro", "follows darling"),
     (
         "nix",
-        "0.26 in pprof, 0.30 with sockets in bridge, 0.31 without in object_store",
+        "0.26 in pprof, 0.30 with sockets in bridge, 0.31 without in object_store, 0.32 in fuser",
     ),
     (
         "getrandom",
