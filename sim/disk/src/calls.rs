@@ -57,6 +57,11 @@ fn op<'a>(kind: OpKind, name: &'static str, path: &'a str, offset: u64, len: u64
     }
 }
 
+fn range_end(at: i64, len: i64) -> Res<u64> {
+    let end = at.checked_add(len).filter(|_| at >= 0 && len > 0);
+    Ok(end.ok_or(EINVAL)? as u64)
+}
+
 impl Inner {
     // ---- by path ----
 
@@ -287,6 +292,16 @@ impl Inner {
     /// lseek(2). Not accounted for, because it never reaches the disk.
     pub(crate) fn seek(&mut self, fd: c_int, offset: i64, whence: c_int) -> Res<i64> {
         let open = self.live_open(fd)?;
+        if matches!(whence, libc::SEEK_DATA | libc::SEEK_HOLE) {
+            let file = self.disks[open.disk].file(open.ino)?;
+            let from = u64::try_from(offset).map_err(|_| libc::ENXIO)?;
+            let found = if whence == libc::SEEK_DATA {
+                file.next_data(from)
+            } else {
+                file.next_hole(from)
+            };
+            return self.seek(fd, found.ok_or(libc::ENXIO)? as i64, libc::SEEK_SET);
+        }
         let base = match whence {
             libc::SEEK_SET => 0,
             libc::SEEK_CUR => open.pos as i64,
@@ -310,14 +325,18 @@ impl Inner {
         self.disks[open.disk].truncate(open.ino, len, wall_ns())
     }
 
-    /// fallocate(2), without holes. `grow` is false with FALLOC_FL_KEEP_SIZE.
+    /// fallocate(2). `grow` is false with FALLOC_FL_KEEP_SIZE.
     pub(crate) fn allocate(&mut self, fd: c_int, at: i64, len: i64, grow: bool) -> Res<()> {
-        let end = at
-            .checked_add(len)
-            .filter(|_| at >= 0 && len > 0)
-            .ok_or(EINVAL)? as u64;
+        let end = range_end(at, len)?;
         let open = self.on_fd(fd, OpKind::Resize, "fallocate", end, 0)?;
-        self.disks[open.disk].allocate(open.ino, end, grow)
+        self.disks[open.disk].allocate(open.ino, at as u64, end, grow)
+    }
+
+    /// fallocate(2) with FALLOC_FL_PUNCH_HOLE.
+    pub(crate) fn punch_hole(&mut self, fd: c_int, at: i64, len: i64) -> Res<()> {
+        let end = range_end(at, len)?;
+        let open = self.on_fd(fd, OpKind::Resize, "punch_hole", end, 0)?;
+        self.disks[open.disk].punch_hole(open.ino, at as u64, end)
     }
 
     /// fsync(2) and fdatasync(2).

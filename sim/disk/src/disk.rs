@@ -75,8 +75,10 @@ pub(crate) struct Disk {
     pub(crate) epoch: u64,
     /// Value of the world's epoch counter when the current epoch started.
     pub(crate) started_at_epoch: u64,
-    /// The same for each top-level directory whose process was killed; none until it is released.
-    pub(crate) killed_dirs: BTreeMap<String, Option<u64>>,
+    /// The same for each directory that belongs to one process; none from its kill to its release.
+    pub(crate) owned_dirs: BTreeMap<String, Option<u64>>,
+    /// The index of the disk that is mounted at each of these paths.
+    pub(crate) mounts: BTreeMap<Vec<String>, usize>,
     /// Every call fails with EIO: the power is off, or the disk was frozen.
     pub(crate) frozen: bool,
     /// The power failed or the process was killed, and `power_on` was not called since.
@@ -110,7 +112,8 @@ impl Disk {
             name: name.into(),
             epoch: 0,
             started_at_epoch: 0,
-            killed_dirs: BTreeMap::new(),
+            owned_dirs: BTreeMap::new(),
+            mounts: BTreeMap::new(),
             frozen: false,
             down: false,
             inodes: BTreeMap::new(),
@@ -364,10 +367,14 @@ impl Disk {
         Ok(())
     }
 
-    /// Allocates every page up to byte `end`. If `grow`, also extends the file to it.
-    pub(crate) fn allocate(&mut self, ino: Ino, end: u64, grow: bool) -> Res<()> {
+    pub(crate) fn punch_hole(&mut self, ino: Ino, start: u64, end: u64) -> Res<()> {
+        self.on_file(ino, |f, _| f.punch_hole(start..end))
+    }
+
+    /// Allocates the pages from byte `start` to `end`. If `grow`, also extends the file to it.
+    pub(crate) fn allocate(&mut self, ino: Ino, start: u64, end: u64, grow: bool) -> Res<()> {
         let fits = self.on_file(ino, |f, room| {
-            let fits = f.reserve(end.div_ceil(PAGE), room);
+            let fits = f.reserve_range(start / PAGE..end.div_ceil(PAGE), room);
             if fits && grow && end > f.len {
                 f.truncate(end);
             }
@@ -431,6 +438,15 @@ impl Disk {
     }
 
     // ---- power ----
+
+    /// The innermost owned directory that contains `path`.
+    pub(crate) fn owner_of(&self, path: &str) -> Option<&str> {
+        let mut dirs = self.owned_dirs.keys().map(String::as_str);
+        dirs.rfind(|dir| {
+            let rest = path.strip_prefix(*dir);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        })
+    }
 
     /// kill -9: descriptors and locks are lost, the page cache stays. Frozen until `power_on`.
     pub(crate) fn kill(&mut self) {

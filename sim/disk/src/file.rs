@@ -13,6 +13,7 @@ use crate::Rng;
 use crate::fault::CrashMode;
 pub(crate) use crate::page::{PAGE, Page};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 /// Bytes in a sector, which a power loss never splits.
 pub(crate) const SECTOR: usize = 512;
@@ -139,6 +140,61 @@ impl FileData {
         self.reserved = end;
         self.charged += wanted;
         true
+    }
+
+    /// Allocates the pages in `range`, and leaves the holes before it. Returns false if `room` is
+    /// too small.
+    pub(crate) fn reserve_range(&mut self, range: Range<u64>, room: u64) -> bool {
+        if range.start <= self.reserved {
+            return self.reserve(range.end, room);
+        }
+        let there = self.pages.range(range.clone()).count() as u64;
+        let wanted = range.end - range.start - there;
+        if wanted > room {
+            return false;
+        }
+        for page in range {
+            self.pages.entry(page).or_default();
+        }
+        self.charged += wanted;
+        true
+    }
+
+    /// Frees the whole pages in this range of bytes, and zeroes the rest of it. Like a write, it is
+    /// durable only after a sync.
+    pub(crate) fn punch_hole(&mut self, bytes: Range<u64>) {
+        let first = bytes.start / PAGE;
+        for page in first..self.reserved {
+            self.pages.entry(page).or_default();
+        }
+        self.reserved = self.reserved.min(first);
+        let touched = self.pages.range(first..bytes.end.div_ceil(PAGE));
+        for page in Vec::from_iter(touched.map(|(page, _)| *page)) {
+            self.save_durable(page);
+            let from = bytes.start.saturating_sub(page * PAGE);
+            let to = (bytes.end - page * PAGE).min(PAGE);
+            if to - from == PAGE {
+                self.pages.remove(&page);
+                self.charged -= 1;
+            } else if let Some(contents) = self.pages.get_mut(&page) {
+                contents[from as usize..to as usize].fill(0);
+            }
+        }
+    }
+
+    /// The first byte from `offset` on that is not in a hole.
+    pub(crate) fn next_data(&self, offset: u64) -> Option<u64> {
+        let (page, _) = self.pages.range(offset / PAGE..).next()?;
+        Some(offset.max(page * PAGE)).filter(|found| *found < self.len)
+    }
+
+    /// The first byte from `offset` on that is in a hole. The end of the file counts as one.
+    pub(crate) fn next_hole(&self, offset: u64) -> Option<u64> {
+        let mut page = offset / PAGE;
+        while self.pages.contains_key(&page) {
+            page += 1;
+        }
+        (offset < self.len).then(|| (page * PAGE).clamp(offset, self.len))
     }
 
     /// A successful sync: the visible contents become durable, except doomed pages.
@@ -281,7 +337,7 @@ fn crash_outcome(mode: CrashMode, k: u64, cut: u64, rng: &mut Rng) -> CrashOutco
 
 /// Splits a byte range at page boundaries: page number, offset within the page, range within the
 /// buffer.
-fn pieces(offset: u64, n: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
+fn pieces(offset: u64, n: usize) -> impl Iterator<Item = (u64, usize, Range<usize>)> {
     let mut at = 0;
     std::iter::from_fn(move || {
         let here = offset + at as u64;
@@ -325,6 +381,24 @@ mod tests {
         assert!(f.reserve(5, 3));
         assert_eq!(f.write(8192, &[1; 10], 0), 10);
         assert_eq!(f.charged, 5);
+    }
+
+    #[test]
+    fn a_hole_frees_its_pages_and_needs_a_sync() {
+        let mut f = FileData::default();
+        f.write(0, &[1; 3 * 4096], 9);
+        f.sync();
+        f.punch_hole(4000..8200);
+        assert_eq!(
+            content(&f),
+            [&[1; 4000][..], &[0; 4200], &[1; 4088]].concat()
+        );
+        assert_eq!(
+            (f.charged, f.next_hole(5), f.next_data(4096)),
+            (2, Some(4096), Some(8192))
+        );
+        f.lose_power(CrashMode::LoseAll, &mut Rng::new(1));
+        assert_eq!((f.charged, f.next_hole(5)), (3, Some(3 * 4096)));
     }
 
     #[test]

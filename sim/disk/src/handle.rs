@@ -241,7 +241,14 @@ impl DiskHandle {
         self.with(Disk::kill);
     }
 
-    /// kill -9 of only the process that owns the top-level directory `dir`. Calls there fail until
+    /// Gives `dir` a process of its own, which survives the owner of the directory above it.
+    pub fn add_owner(self, dir: &str) {
+        self.with(|d| {
+            d.owned_dirs.entry(dir.to_owned()).or_insert(Some(0));
+        });
+    }
+
+    /// kill -9 of only the process that owns the directory `dir`. Calls there fail until
     /// [`DiskHandle::release`], which takes the place of `power_on`.
     pub fn kill_owner(self, dir: &str) {
         world(|w| w.kill_owner(self.index, dir));
@@ -250,7 +257,7 @@ impl DiskHandle {
     /// Lets a new process use `dir`. Threads of the killed one keep getting EIO.
     pub fn release(self, dir: &str) {
         world(|w| {
-            if let Some(epoch @ None) = w.disks[self.index].killed_dirs.get_mut(dir) {
+            if let Some(epoch @ None) = w.disks[self.index].owned_dirs.get_mut(dir) {
                 w.epochs += 1;
                 *epoch = Some(w.epochs);
             }
@@ -280,6 +287,15 @@ impl DiskHandle {
     /// Replaces the disk by a new, empty one. As after a power loss, call `power_on`.
     pub fn wipe(self) {
         self.with(Disk::wipe);
+    }
+
+    /// Makes file calls at and below `path` reach the root of `other`, until the unmount.
+    pub fn mount(self, path: &str, other: DiskHandle) {
+        self.with(|d| d.mounts.insert(Self::parts(path), other.index));
+    }
+
+    pub fn unmount(self, other: DiskHandle) {
+        self.with(|d| d.mounts.retain(|_, index| *index != other.index));
     }
 
     /// Sets the effect of syncs on names.

@@ -207,8 +207,11 @@ unsafe fn write_vectored(fd: c_int, iov: *const iovec, n: c_int, at: Option<off_
     number(|w| w.write(fd, at, &whole))
 }
 
-/// fallocate(2): only allocation, with or without growth.
+/// fallocate(2): allocation, with or without growth, and hole punching.
 fn allocate(fd: c_int, mode: c_int, at: off_t, len: off_t) -> c_int {
+    if mode == libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE {
+        return done(|w| w.punch_hole(fd, at, len));
+    }
     if mode & !libc::FALLOC_FL_KEEP_SIZE != 0 {
         return fail(libc::EOPNOTSUPP) as c_int;
     }

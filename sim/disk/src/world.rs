@@ -192,7 +192,12 @@ impl Inner {
             return Err(ENOENT);
         }
         let node = parts.remove(0);
-        Ok((self.disk_index(&node), parts))
+        let disk = self.disk_index(&node);
+        let mut mounts = self.disks[disk].mounts.iter();
+        match mounts.find(|(point, _)| parts.starts_with(point)) {
+            Some((point, mounted)) => Ok((*mounted, parts.split_off(point.len()))),
+            None => Ok((disk, parts)),
+        }
     }
 
     /// Whether the running thread was created before the disk's current epoch.
@@ -202,16 +207,20 @@ impl Inner {
 
     /// Whether a call on `path` comes from a process that [`Inner::kill_owner`] has killed.
     fn is_killed(&self, disk: usize, path: &str) -> bool {
-        let killed = self.disks[disk].killed_dirs.get(top_dir(path));
+        let disk = &self.disks[disk];
+        let killed = disk.owner_of(path).map(|dir| disk.owned_dirs[dir]);
         killed.is_some_and(|epoch| epoch.is_none_or(|epoch| self.sched.created_at_epoch() < epoch))
     }
 
     /// Invalidates the descriptors below `dir`, and releases their locks.
     pub(crate) fn kill_owner(&mut self, index: usize, dir: &str) {
         let disk = &mut self.disks[index];
-        disk.killed_dirs.insert(dir.to_owned(), None);
+        disk.owned_dirs.insert(dir.to_owned(), None);
         for open in self.opens.iter_mut().flatten() {
-            if open.disk == index && open.epoch == disk.epoch && top_dir(&open.path) == dir {
+            if open.disk == index
+                && open.epoch == disk.epoch
+                && disk.owner_of(&open.path) == Some(dir)
+            {
                 open.epoch = u64::MAX;
                 disk.adjust(open.ino, |inode| {
                     inode.opens -= 1;
@@ -390,10 +399,6 @@ fn lowest_free<T>(slots: &mut Vec<Option<T>>) -> usize {
         slots.push(None);
         slots.len() - 1
     })
-}
-
-fn top_dir(path: &str) -> &str {
-    path.split_once('/').map_or(path, |(dir, _)| dir)
 }
 
 /// Joins the components of a path.

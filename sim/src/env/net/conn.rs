@@ -83,6 +83,9 @@ pub enum Owner {
     Worker,
     /// The proxy and the tasks: they end only with a power loss.
     Machine,
+    Storage,
+    /// The device processes of all volumes.
+    Device,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -54,7 +54,7 @@ pub(super) struct Host {
     /// Whether it has power.
     pub(super) up: bool,
     /// Number of processes that have ended, by [`super::Owner`].
-    pub(super) incarnations: [u32; 3],
+    pub(super) incarnations: [u32; 5],
     /// Share of its responses that are lost with their connections.
     pub(super) response_loss: f64,
     /// Next ephemeral port.
@@ -218,7 +218,7 @@ impl Core {
         self.hosts.push(Host {
             name,
             up: true,
-            incarnations: [0; 3],
+            incarnations: [0; 5],
             response_loss: 0.0,
             next_port: EPHEMERAL_PORT_MIN,
         });
