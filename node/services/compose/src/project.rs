@@ -2,6 +2,7 @@
 
 use service::Spec;
 use service::graph::Graph;
+use service::spec::REPLICATE_LABEL;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -89,6 +90,8 @@ pub struct Stack {
     pub dependencies: Vec<Dependency>,
     /// Volumes that must exist already, each with its `FILE:LINE`.
     pub external_volumes: BTreeMap<String, String>,
+    /// Volumes with `x-replicated: false`.
+    pub local_volumes: BTreeSet<String>,
     /// By the name of the service. Its image is provisional until it is built.
     pub builds: BTreeMap<String, Build>,
     /// The services whose file leaves the order of updates to `apply`.
@@ -115,6 +118,22 @@ impl Stack {
             spec.placement.peer_group = graph.peers(&spec.name).first().cloned();
         }
         service::grouping::set_upcoming(specs.iter_mut().collect());
+    }
+
+    /// Carries out `--replicate-volumes`, once the volumes of images are known. External volumes
+    /// belong to somebody else, and stay as they are.
+    pub fn replicate_volumes(&self, specs: &mut [Spec]) {
+        for spec in specs.iter_mut().filter(|spec| spec.builtin.is_none()) {
+            spec.labels
+                .insert(REPLICATE_LABEL.to_owned(), "true".to_owned());
+            let mut mounts = std::mem::take(&mut spec.volumes);
+            for mount in &mut mounts {
+                mount.replicated |= spec.can_replicate(mount)
+                    && !self.local_volumes.contains(&mount.volume)
+                    && !self.external_volumes.contains_key(&mount.volume);
+            }
+            spec.volumes = mounts;
+        }
     }
 
     /// What must run for `service`. A job, such as a migration, stands for what it needs itself.

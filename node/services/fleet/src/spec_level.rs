@@ -17,6 +17,13 @@ pub(crate) struct NewSpecFields {
     depends_on: Option<IgnoredAny>,
     #[serde(default)]
     placement: NewPlacementFields,
+    #[serde(default)]
+    volumes: Vec<NewMountFields>,
+}
+
+#[derive(Deserialize)]
+struct NewMountFields {
+    replicated: Option<IgnoredAny>,
 }
 
 #[derive(Default, Deserialize)]
@@ -34,6 +41,7 @@ struct NewPortFields {
 struct NewContainerFields {
     alias_checks: Option<IgnoredAny>,
     dns: Option<IgnoredAny>,
+    network_volumes: Option<IgnoredAny>,
 }
 
 #[derive(Default, Deserialize)]
@@ -53,5 +61,7 @@ impl NewSpecFields {
             || self.placement.upcoming.is_some()
             || self.container.alias_checks.is_some()
             || self.container.dns.is_some()
+            || self.container.network_volumes.is_some()
+            || self.volumes.iter().any(|mount| mount.replicated.is_some())
     }
 }

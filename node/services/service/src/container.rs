@@ -73,6 +73,9 @@ pub struct Container {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
     pub binds: Vec<Bind>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = LIST_LEN_MAX))]
+    pub network_volumes: Vec<crate::network_volume::NetworkVolume>,
     /// Read-only directories that contain only the secrets whose targets are below them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
@@ -234,6 +237,7 @@ impl Container {
             || self.host_network
             || self.host_pid
             || !self.devices.is_empty()
+            || !self.network_volumes.is_empty()
             || self
                 .binds
                 .iter()
@@ -468,6 +472,7 @@ impl Spec {
         self.check_templates(faults);
         let before = faults.len();
         self.check_archives(faults);
+        self.check_network_volumes(faults);
         not_too_many("container.tmpfs", container.tmpfs.len(), faults);
         not_too_many("container.binds", container.binds.len(), faults);
         not_too_many("container.secret_dirs", container.secret_dirs.len(), faults);
@@ -529,6 +534,7 @@ impl Spec {
         let mut targets: BTreeSet<&String> = volumes.map(|mount| &mount.target).collect();
         let own = container.tmpfs.iter().map(|mount| &mount.target);
         let own = own.chain(container.binds.iter().map(|mount| &mount.target));
+        let own = own.chain(container.network_volumes.iter().map(|mount| &mount.target));
         let copies = container
             .archives
             .iter()

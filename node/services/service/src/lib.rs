@@ -7,7 +7,7 @@
 //! Reading order: [`spec`], what an operator writes, with `spec_serde`; [`check`], validation that
 //! reports all errors; [`constraint`], placement constraints; [`ports`], [`routes`] and
 //! [`upstreams`]; [`traffic`], limits for connections; [`container`], [`archive`] and [`template`];
-//! [`networks`], who reaches whom, and by which [`names`];
+//! [`networks`], who reaches whom, and by which [`names`]; [`network_volume`], file servers;
 //! [`graph`], who depends on whom; [`grouping`], which services are placed together;
 //! [`schedule`], times of jobs; [`units`], parsers for amounts; [`task`], the states of a task;
 //! [`status`], those of rollouts and workers.
@@ -30,6 +30,7 @@ pub mod grouping;
 pub mod latency;
 mod mount;
 pub mod names;
+pub mod network_volume;
 pub mod networks;
 pub mod policy;
 pub mod ports;

@@ -11,6 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The size limits that are possible: each needs a file system.
 const SIZE_BYTES: std::ops::RangeInclusive<u64> = 16 << 20..=15 << 40;
 
+/// The default size of a replicated volume. Only written blocks take space.
+pub const REPLICATED_SIZE_BYTES: u64 = 100 << 30;
+/// Marks the services of a stack that was applied with `--replicate-volumes`.
+pub const REPLICATE_LABEL: &str = "seaworthy.replicate-volumes";
+
 /// What is in these paths belongs to each machine, and is not the data of a service.
 const SYSTEM_TREES: &str = "/bin /boot /dev /etc/group /etc/hostname /etc/hosts /etc/localtime \
     /etc/machine-id /etc/os-release /etc/passwd /etc/resolv.conf /etc/ssl/certs /etc/timezone /lib \
@@ -41,6 +46,9 @@ pub struct Mount {
     /// The size limit with which the volume is created, and which it must have. Zero: any.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub size_bytes: u64,
+    /// Whether the volume is created with replicas on three workers, so that its tasks fail over.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replicated: bool,
     /// The directory in the volume that is mounted, such as `a/b`. It is created if it is missing.
     /// Needs an image, and a worker that runs as root.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -185,6 +193,7 @@ impl Spec {
                 mount.shared,
                 mount.per_replica,
                 mount.size_bytes,
+                mount.replicated,
                 mount.worker_path.clone(),
             )
         };
@@ -212,9 +221,17 @@ impl Spec {
             (subpath, Some(_)) if subpath.is_some() || mount.size_bytes > 0 => {
                 "has a `worker_path`: it can have neither a `subpath` nor a size limit"
             }
+            _ if mount.replicated && !self.can_replicate(mount) => {
+                "cannot be replicated: it is a path of the worker, or belongs to a global service"
+            }
             _ => return Ok(()),
         };
         Err(format!("volume `{}` {why}", mount.volume))
+    }
+
+    /// Whether the volume of `mount` could follow its tasks to another worker.
+    pub fn can_replicate(&self, mount: &Mount) -> bool {
+        mount.worker_path.is_none() && !(self.mode == Mode::Global && mount.per_replica)
     }
 
     pub fn has_volumes_per_replica(&self) -> bool {

@@ -54,6 +54,8 @@ impl Spec {
             && crate::is_default(&self.placement.upcoming)
             && self.container.alias_checks.is_empty()
             && self.container.dns == Dns::default()
+            && self.container.network_volumes.is_empty()
+            && self.volumes.iter().all(|mount| !mount.replicated)
         {
             return 1;
         }

@@ -14,7 +14,10 @@ use std::fmt;
 
 pub use crate::container::Container;
 pub use crate::failover::{Failover, LEASE_MS_MIN};
-pub use crate::mount::{Mount, VolumeBackup, check_size_limit, volume_groups, volume_slot};
+pub use crate::mount::{
+    Mount, REPLICATE_LABEL, REPLICATED_SIZE_BYTES, VolumeBackup, check_size_limit, volume_groups,
+    volume_slot,
+};
 pub use crate::ports::{Port, PortMode, Protocol};
 pub use crate::resilience::{Outliers, Retry, Shed, Timeouts};
 pub use crate::routes::Route;
@@ -94,7 +97,7 @@ pub struct Spec {
     /// What a standby site does with the service. Changes start no rollout.
     #[serde(default, skip_serializing_if = "is_default")]
     pub standby: Standby,
-    /// Volumes. Each one is on one worker.
+    /// Volumes. Each one is mounted on one worker at a time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
     pub volumes: Vec<Mount>,
@@ -555,6 +558,7 @@ impl Spec {
         let files = self.secrets.iter().map(|mount| &mount.secret);
         files
             .chain(self.archive_parts())
+            .chain(self.mount_secrets())
             .chain(&self.container.registry_secret)
     }
 
@@ -574,6 +578,7 @@ impl Spec {
         !self.is_always_stop_first()
             && self.volumes.is_empty()
             && self.container.devices.is_empty()
+            && !self.writes_network_volume()
             && self.container.binds.iter().all(|bind| bind.read_only)
     }
 

@@ -39,6 +39,7 @@ impl Spec {
         let why = match self.standby {
             Standby::Cold | Standby::Prepared => return,
             _ if !self.volumes.is_empty() => "each site would write its own volumes",
+            _ if self.needs_lease() => "both sites would write its network volume",
             _ if self.restart.condition != RestartCondition::Always => {
                 "each site would run this job"
             }

@@ -13,7 +13,7 @@ use base::records::JsonCommand;
 use serde_json::Value;
 use service::Spec;
 use service::builtin::Builtin;
-use service::spec::{Port, PortMode};
+use service::spec::{Mount, Port, PortMode};
 use std::collections::BTreeSet;
 
 /// A field or value as the test names it, and a change of a specification that uses it.
@@ -52,6 +52,23 @@ const LATER: &[Later] = &[
     ("FailoverPolicy.lease_ms", |spec| {
         spec.failover.lease_ms = Some(1)
     }),
+    ("Mount.replicated", |spec| {
+        spec.volumes.push(Mount {
+            replicated: true,
+            ..Mount::default()
+        })
+    }),
+    ("Container.network_volumes", with_network_volume),
+    ("NetworkVolume.name", with_network_volume),
+    ("NetworkVolume.type", with_network_volume),
+    ("NetworkVolume.device", with_network_volume),
+    ("NetworkVolume.options", with_network_volume),
+    ("NetworkVolume.secret", with_network_volume),
+    ("NetworkVolume.target", with_network_volume),
+    ("NetworkVolume.read_only", with_network_volume),
+    ("NetworkVolume.shared", with_network_volume),
+    ("NetworkVolume.subpath", with_network_volume),
+    ("NetworkVolume.no_copy", with_network_volume),
     ("Container.alias_checks", with_alias_check),
     ("RoutingCheck.port", with_alias_check),
     ("RoutingCheck.path", with_alias_check),
@@ -68,6 +85,10 @@ const LATER: &[Later] = &[
         spec.container.dns.servers.push([10_u8, 0, 0, 1].into())
     }),
 ];
+
+fn with_network_volume(spec: &mut Spec) {
+    spec.container.network_volumes.push(Default::default());
+}
 
 fn with_upcoming(spec: &mut Spec) {
     spec.placement.upcoming.reservations.cpu_milli = 1;

@@ -631,7 +631,8 @@ fn keep_settings_without_keys(new: &mut Spec, old: &Spec) {
         new.traffic.clone_from(&old.traffic);
         (new.feature, new.slo) = (old.feature.clone(), old.slo);
     }
-    (new.class, new.lease) = (old.class, new.lease || old.lease);
+    new.class = old.class;
+    new.lease |= old.lease && !old.needs_lease();
     // The file decides on the order of an update, which may not allow a ramp.
     new.update.ramp.clone_from(&old.update.ramp);
     if new.update.ramp.is_some() && new.check().is_err() {

@@ -40,8 +40,10 @@ pub(crate) async fn resolve(
                 .archives
                 .iter_mut()
                 .flat_map(|archive| &mut archive.parts);
+            let volumes = spec.container.network_volumes.iter_mut();
             files
                 .chain(parts)
+                .chain(volumes.flat_map(|volume| &mut volume.secret))
                 .chain(&mut spec.container.registry_secret)
                 .chain(routes.flat_map(|route| &mut route.certificate))
         });

@@ -10,12 +10,14 @@
 //! ports; `volumes`; `worker_paths`; `secrets`, also configs; `local`, files beside the Compose
 //! file; `variables`; `container`; `networks`; `routes`; `dependencies`; `templates`. Before all of
 //! them, `load` makes one document of several files, and `outline` shortens it for a rehearsal.
+//! `driver_opts` has the volumes that stand for another file system.
 
 mod build;
 mod builtin;
 mod container;
 mod dependencies;
 mod deploy;
+mod driver_opts;
 mod health;
 mod load;
 mod local;
@@ -153,6 +155,7 @@ pub(crate) fn read(
         }
     }
     worker_paths::add_volumes(&root, &mut specs, &mut report);
+    driver_opts::add_leases(&mut specs, &mut report);
     volumes::share(&mut specs, &inactive, &defined, &mut report);
     if specs.is_empty() && report.errors.is_empty() {
         let hint = if inactive.is_empty() {
@@ -269,6 +272,8 @@ struct Report<'p> {
     nodes_left: usize,
     /// The local directories to which a service can write. They become volumes.
     data_dirs: Vec<String>,
+    /// What `driver_opts` makes of volumes, by their names in the file.
+    drivers: BTreeMap<String, driver_opts::Driver>,
     /// By their keys: the secrets and configs from files that not everybody may read.
     private_files: BTreeMap<String, crate::project::Access>,
     /// The lines that use a variable that is not set and has no default.
@@ -290,6 +295,7 @@ impl<'p> Report<'p> {
             sources: vec![load::Source::main(file)],
             nodes_left: load::NODES_MAX,
             data_dirs: Vec::new(),
+            drivers: BTreeMap::new(),
             private_files: BTreeMap::new(),
             unset_lines: BTreeSet::new(),
             listed: BTreeMap::new(),

@@ -282,11 +282,7 @@ const WRONG: &[(&str, usize, &str)] = &[
         "the user of the task",
     ),
     ("configs: {a: {}}\n", 4, "set one of `file`"),
-    (
-        "volumes:\n  a: {driver: nfs}\n",
-        5,
-        "always a directory on its worker",
-    ),
+    ("volumes:\n  a: {driver: nfs}\n", 5, "no volume plugins"),
     ("wolumes: {}\n", 4, "unknown key"),
 ];
 

@@ -1,11 +1,13 @@
 //! `volumes`: named volumes, paths of the worker, files beside the Compose file, and tmpfs.
 
+use super::driver_opts::{self, Driver};
 use super::{Defined, Report, dashed, field, local};
 use crate::project::Entry;
 use crate::yaml::{Key, Node, Value};
 use service::Spec;
 use service::check::{LIST_LEN_MAX, NAME_LEN_MAX, PER_REPLICA_NAME_LEN_MAX};
 use service::container::{Bind, Tmpfs, is_below, is_target, normal_path};
+use service::network_volume::NetworkVolume;
 use service::spec::{Mode, Mount, VolumeBackup, check_size_limit, volume_groups};
 use service::units::bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +44,7 @@ pub(super) fn top_level(root: &Node, report: &mut Report) -> BTreeMap<String, Mo
     for (volume, node) in volumes {
         let path = format!("volumes.{}", volume.name);
         let (mut name, mut is_external, mut mount) = (None, false, Mount::default());
+        let (mut driver, mut replicated) = (None, None);
         for (key, node, path) in report.fields(&path, node) {
             match key.name.as_str() {
                 "name" => name = Some(report.text(&path, node)),
@@ -50,6 +53,11 @@ pub(super) fn top_level(root: &Node, report: &mut Report) -> BTreeMap<String, Mo
                     None => is_external = report.switch(&path, node),
                 },
                 "x-per-replica" => mount.per_replica = report.switch(&path, node),
+                "x-replicated" => replicated = Some(report.switch(&path, node)),
+                "x-shared" => mount.shared = report.switch(&path, node),
+                "driver_opts" if driver_opts::is_mount(node) => {
+                    driver = driver_opts::read(&path, node, report)
+                }
                 "driver_opts" => mount.size_bytes = size(&path, node, report),
                 "x-backup" => {
                     report.error(key.line, &path, "set it in a service that has the volume")
@@ -58,7 +66,7 @@ pub(super) fn top_level(root: &Node, report: &mut Report) -> BTreeMap<String, Mo
                 "labels" => report.note(key.line, &path, "ignored: volumes have no labels"),
                 other if other.starts_with("x-") => {}
                 _ => {
-                    let why = "a volume is always a directory on its worker";
+                    let why = "there are no volume plugins: use `driver_opts` or `x-replicated`";
                     report.unsupported(key.line, &path, why);
                 }
             }
@@ -72,6 +80,28 @@ pub(super) fn top_level(root: &Node, report: &mut Report) -> BTreeMap<String, Mo
             None if is_external => dashed(&volume.name),
             None => report.full_name(&volume.name),
         };
+        mount.replicated = replicated == Some(true);
+        if let Some(stack) = report.stack.as_mut().filter(|_| replicated == Some(false)) {
+            stack.local_volumes.insert(mount.volume.clone());
+        }
+        if mount.shared && !matches!(driver, Some(Driver::Network(_))) {
+            report.error(
+                volume.line,
+                &path,
+                "`x-shared` is only for network volumes: remove it",
+            );
+        }
+        if let Some(mut driver) = driver {
+            if mount.replicated || mount.per_replica || is_external {
+                let why = "a volume with a `type` cannot be `external`, `x-replicated` or `x-per-replica`";
+                report.error(volume.line, &path, why);
+            }
+            if let Driver::Network(network) = &mut driver {
+                (network.name, network.shared) = (mount.volume, mount.shared);
+            }
+            report.drivers.insert(volume.name.clone(), driver);
+            continue;
+        }
         let location = report.place(volume.line);
         if let Some(stack) = report.stack.as_mut().filter(|_| is_external) {
             stack
@@ -88,7 +118,7 @@ pub(super) fn size(path: &str, node: &Node, report: &mut Report) -> u64 {
     let mut size = 0;
     for (key, node, path) in report.fields(path, node) {
         if key.name != "size" {
-            let why = "files are always on the worker's disk, and the only option is `size`";
+            let why = "the only option is `size`";
             report.unsupported(key.line, &path, why);
             continue;
         }
@@ -330,15 +360,33 @@ fn add(
                 report.error(line, path, &why);
             }
         }
-        "volume" => match volumes.get(&source) {
-            Some(volume) => spec.volumes.push(Mount {
+        "volume" => match (report.drivers.get_mut(&source), volumes.get(&source)) {
+            (Some(Driver::Network(volume)), _) => {
+                spec.container.network_volumes.push(NetworkVolume {
+                    target,
+                    read_only: read_only || volume.read_only,
+                    subpath,
+                    no_copy,
+                    ..volume.clone()
+                })
+            }
+            (Some(Driver::Tmpfs(unused)), _) => match unused.take() {
+                Some(tmpfs) if !read_only => spec.container.tmpfs.push(Tmpfs { target, ..tmpfs }),
+                _ => {
+                    let why = format!(
+                        "volume {source} is a tmpfs, which only one task can mount, for writing: remove its `driver_opts` to share it on disk"
+                    );
+                    report.error(line, path, &why);
+                }
+            },
+            (_, Some(volume)) => spec.volumes.push(Mount {
                 target,
                 read_only,
                 subpath,
                 no_copy,
                 ..volume.clone()
             }),
-            None => {
+            (_, None) => {
                 let why =
                     format!("volume {source} is not defined: add it to the top-level `volumes`");
                 report.error(line, path, &why);
@@ -537,6 +585,7 @@ pub fn is_mounted(spec: &Spec, target: &str) -> bool {
     volumes
         .chain(container.binds.iter().map(|mount| &mount.target))
         .chain(container.tmpfs.iter().map(|mount| &mount.target))
+        .chain(container.network_volumes.iter().map(|mount| &mount.target))
         .chain(spec.secrets.iter().map(|mount| &mount.target))
         .chain(container.archives.iter().map(|archive| &archive.target))
         .chain(&container.secret_dirs)
@@ -565,10 +614,22 @@ fn items(service: &Node, report: &mut Report) -> Vec<(Item, usize)> {
 }
 
 fn item(path: &str, node: &Node, report: &mut Report) -> Item {
-    match node.value {
+    let mut item = match node.value {
         Value::Map(_) => long(path, node, report),
         _ => short(path, node, report),
+    };
+    if item.kind == "volume"
+        && let Some(Driver::Bind { device, read_only }) = report.drivers.get(&item.source)
+    {
+        item.kind = "bind".to_owned();
+        item.source = match item.subpath.take() {
+            Some(subpath) => format!("{device}/{subpath}"),
+            None => device.clone(),
+        };
+        item.read_only |= *read_only;
+        item.must_exist = true;
     }
+    item
 }
 
 /// `SOURCE:TARGET:OPTIONS`.
