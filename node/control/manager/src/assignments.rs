@@ -206,6 +206,7 @@ fn assignment(fleet: &Fleet, task: &Task, is_name_only: bool) -> Result<Assignme
         spec: Arc::clone(&spec),
         secrets: BTreeMap::new(), // Added, sealed, when the assignments are sent.
         lost_volumes: names.clone().filter(is_lost).collect(),
+        replicated: Default::default(),
         ports: Vec::new(),
         container: None,
         volumes: names

@@ -3,7 +3,7 @@
 //! Reading order: [`site`], the role of a cluster in a pair; [`site_topics`], the topics that both
 //! share; [`repair`], the automatic replacement of managers; [`backup`], the recovery key and the
 //! origin of a restored cluster; [`machine`], changes of roles; [`backup_schedule`], when backups
-//! run and how they ended.
+//! run and how they ended; [`storage`], the replicas of volumes.
 //!
 //! Not here: the commands that change them (`state::cluster`).
 
@@ -13,6 +13,7 @@ pub mod machine;
 pub mod repair;
 pub mod site;
 pub mod site_topics;
+pub mod storage;
 pub mod webhooks;
 
 /// Whether a secret holds credentials of the cluster itself. It is encrypted and rotated like any

@@ -58,6 +58,7 @@ fn unknown_fields_in_stored_and_sent_types_are_ignored() {
         secrets: BTreeMap::new(),
         volumes: BTreeMap::new(),
         lost_volumes: BTreeSet::new(),
+        replicated: Default::default(),
         ports: Vec::new(),
         container: None,
     });

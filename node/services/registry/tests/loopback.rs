@@ -200,6 +200,7 @@ async fn prepare_with(
         secrets: std::collections::BTreeMap::new(),
         volumes: std::collections::BTreeMap::new(),
         lost_volumes: std::collections::BTreeSet::new(),
+        replicated: Default::default(),
         ports: Vec::new(),
         container: None,
     };

@@ -1,6 +1,6 @@
 //! What a worker must run: the tasks that managers assign to it.
 
-use base::types::{Epoch, ServiceId, TaskId};
+use base::types::{Epoch, GroupId, ServiceId, TaskId};
 use schemars::JsonSchema;
 use secrets::Sealed;
 use serde::{Deserialize, Serialize};
@@ -21,8 +21,8 @@ pub struct Assignments {
     pub tasks: Vec<Assignment>,
 }
 
-/// A task assigned to this worker. Only `desired` and the sealing of the secrets change during the
-/// task's life.
+/// A task assigned to this worker. Only `desired`, `replicated` and the sealing of the secrets
+/// change during the task's life.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Assignment {
     pub task: TaskId,
@@ -45,6 +45,9 @@ pub struct Assignment {
     /// Volumes whose data was on an earlier disk of this worker.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lost_volumes: BTreeSet<String>,
+    /// Those of its volumes that are replicated.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub replicated: BTreeMap<String, Attachment>,
     /// Ports of the worker: one for each of [`Spec::port_targets`], then one for each upstream. A
     /// container with its own network has only one, for tunnels from other workers. Chosen by the
     /// worker: managers send none.
@@ -53,6 +56,15 @@ pub struct Assignment {
     /// Chosen with `ports`, for a container with its own network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container: Option<ContainerAddress>,
+}
+
+/// What a worker needs to attach a replicated volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Attachment {
+    pub group: GroupId,
+    /// Grows with each new writer. Zero: this worker is no longer the writer, and must not attach.
+    pub generation: u64,
+    pub size_bytes: u64,
 }
 
 /// Where a container listens, as seen from its machine.

@@ -350,6 +350,9 @@ pub struct AssignmentsAnswer {
     /// Valid only with `assignments`.
     #[serde(default, skip_serializing_if = "service::is_default")]
     pub preparations: preparation::Preparations,
+    /// Valid only with `assignments`. None: the worker need not start a storage process.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<cluster_types::storage::DesiredState>,
     /// The images that a worker of a standby site must have.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pulls: Vec<assignment::Pull>,

@@ -165,6 +165,9 @@ pub struct MachineInfo {
     /// Whether its containers listen in the network of the machine.
     #[serde(default)]
     pub shares_network: bool,
+    /// Why it cannot have replicated volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage_error: Option<String>,
     /// Resources for tasks.
     #[serde(deserialize_with = "base::tolerant::read")]
     pub capacity: Amounts,
@@ -194,6 +197,8 @@ pub struct WorkerReports {
     pub preparations: Vec<PreparationReport>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<crate::floating_ip::AddressReport>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<Box<cluster_types::storage::StorageReport>>,
     /// Announces that its machine shuts down. Sent alone, and repeated until no task is left.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_shutting_down: bool,

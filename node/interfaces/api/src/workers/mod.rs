@@ -208,6 +208,7 @@ pub(crate) async fn assignments(call: ApiRequest) -> Result<AssignmentsAnswer, E
     let trust = handle.trust();
     Ok(AssignmentsAnswer {
         assignments: found,
+        storage: None,
         preparations,
         pulls: pulls(&call, worker).await?,
         managers,

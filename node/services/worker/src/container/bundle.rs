@@ -491,6 +491,7 @@ mod tests {
             secrets: BTreeMap::new(),
             volumes: BTreeMap::new(),
             lost_volumes: BTreeSet::new(),
+            replicated: Default::default(),
             ports: Vec::new(),
             container: None,
         };

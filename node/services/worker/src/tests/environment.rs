@@ -516,6 +516,7 @@ async fn assignments(clock: &Clock, script: &Mutex<Script>, query: &str) -> Resp
         if assignments.is_some() || clock.now() >= end {
             let found = AssignmentsAnswer {
                 preparations: Default::default(),
+                storage: None,
                 assignments,
                 managers,
                 pulls: Vec::new(),

@@ -41,6 +41,7 @@ pub(crate) fn assignment(id: u64, spec: Spec) -> Assignment {
         secrets: BTreeMap::new(),
         volumes: BTreeMap::new(),
         lost_volumes: BTreeSet::new(),
+        replicated: Default::default(),
         ports: Vec::new(),
         container: None,
     }

@@ -141,6 +141,7 @@ impl World {
             secrets: Default::default(),
             volumes: Default::default(),
             lost_volumes: Default::default(),
+            replicated: Default::default(),
             ports: Vec::new(),
             container: None,
         };

@@ -201,6 +201,7 @@ impl TestFleet {
                 containers: true,
                 public_key: None,
                 shares_network: false,
+                storage_error: None,
                 release: Release::own(base::feature_level::MAX),
                 capacity: Amounts {
                     cpu_milli: 1_000,
