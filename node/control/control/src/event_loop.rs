@@ -13,12 +13,11 @@ use host::applier::Applier;
 use host::datadir::Dirs;
 use host::group::Group;
 use host::groups::GroupRequest;
-use host::groups::hosted::GroupEvent;
-use host::groups::log::{GroupsLog, NotOpened};
+use host::groups::log::GroupsLog;
 use host::groups::set::GroupSet;
 use host::limits::disk::DiskState;
 use host::limits::stall::{ANNOUNCEMENT, SLOW};
-use host::log_writer::{LogTrimmed, LogWriter, Persisted, WriteResult};
+use host::log_writer::{LogWriter, Persisted, WriteResult};
 use host::snapshots::files::SnapshotFiles;
 use host::{Ended, Host, TaskResult};
 use rand_core::RngCore;
@@ -145,7 +144,7 @@ impl EventLoop {
         let mut host = Host::new(
             shared.host.clone(),
             identity,
-            writer,
+            Some(writer),
             groups_log,
             disk,
             result_sender,
@@ -231,17 +230,7 @@ impl EventLoop {
             LoopInput::Written(WriteResult::Done(persisted)) => self.on_persisted(&persisted),
             LoopInput::Written(WriteResult::DiskFull) => host.on_log_disk_full(),
             LoopInput::Written(WriteResult::Failed(reason)) => host.fail(&format!("log: {reason}")),
-            LoopInput::GroupsWritten(WriteResult::Done(persisted)) => {
-                if !persisted.took.is_zero() {
-                    host.shared.metrics.observe_sync(persisted.took);
-                }
-                self.groups.on_persisted(host, &persisted);
-            }
-            // The writer tries again. Nobody else has to wait for that.
-            LoopInput::GroupsWritten(WriteResult::DiskFull) => {}
-            LoopInput::GroupsWritten(WriteResult::Failed(reason)) => {
-                host.groups_fault = Some(NotOpened::Failed(reason));
-            }
+            LoopInput::GroupsWritten(result) => self.groups.on_written(host, result),
             LoopInput::Applied(Ok((applied, took))) => self.on_applied(applied, took),
             LoopInput::Applied(Err(reason)) => host.fail(&format!("store: {reason}")),
             LoopInput::Served(served) => Control::on_served(host, served),
@@ -267,17 +256,11 @@ impl EventLoop {
             let others = self.groups.advance(&mut self.host);
             let mut idle = advanced.is_none() && others.is_none();
             handed += advanced.unwrap_or(0) + others.unwrap_or(0);
-            if let Some(persisted) = self.host.writer.start() {
+            if let Some(persisted) = self.host.writer.as_mut().and_then(LogWriter::start) {
                 idle = false;
                 self.on_persisted(&persisted);
             }
-            if let Some(persisted) = self.host.groups_log.start() {
-                idle = false;
-                self.groups.on_persisted(&mut self.host, &persisted);
-            }
-            if let Some(fault) = self.host.groups_fault.take() {
-                self.groups.close_all(&mut self.host, fault);
-            }
+            idle &= !self.groups.start_write(&mut self.host);
             self.has_more = !idle && handed >= COMMITTED_MAX;
             if idle || self.has_more || self.host.end.is_some() {
                 break;
@@ -317,7 +300,7 @@ impl EventLoop {
     }
 
     fn waits_for_sync(&self) -> bool {
-        let running = self.host.writer.running_for(self.host.now());
+        let running = self.host.control_log().running_for(self.host.now());
         running.is_some_and(|running| running < SYNC_WAIT_MAX)
     }
 
@@ -356,12 +339,7 @@ impl EventLoop {
                 self.groups.on_control_stalled(host, since);
             }
         }
-        let logs = [Some(&mut host.writer), host.groups_log.writer_mut()];
-        for log in logs.into_iter().flatten() {
-            if log.needs_spare_segment() {
-                host.shared.tasks.spawn(log.create_spare());
-            }
-        }
+        host.create_spare_segments();
         host.check_disk(now);
     }
 
@@ -413,37 +391,13 @@ impl EventLoop {
             TaskResult::Group(group, result) if group == CONTROL_GROUP => {
                 control.on_group_result(host, result);
             }
-            TaskResult::Group(group, result) => {
-                self.groups.deliver(host, group, GroupEvent::Result(result));
-            }
             TaskResult::Replica(owner, result) => {
                 if let Some(group) = owner.running_group() {
                     self.on_result(TaskResult::Group(group, result));
                 }
             }
-            TaskResult::BatchEnded(group) => {
-                self.groups.deliver(host, group, GroupEvent::BatchEnded);
-            }
-            // The control group has its log for itself.
-            TaskResult::LogTrimmed(_, Ok(LogTrimmed { held_by, log_bytes })) => {
-                for group in held_by {
-                    (self.groups).deliver(host, group, GroupEvent::LogHeld { log_bytes });
-                }
-            }
             TaskResult::LogTrimmed(CONTROL_GROUP, Err(reason)) => {
                 host.fail(&format!("log: {reason}"));
-            }
-            // After a failure, the log was closed.
-            TaskResult::LogTrimmed(_, Err(reason)) if host.groups_log.writer().is_some() => {
-                host.groups_fault = Some(NotOpened::Failed(reason));
-            }
-            TaskResult::LogTrimmed(..) => {}
-            TaskResult::GroupsLogOpened(opened) => {
-                if let Some(found) = host.on_groups_log_opened(*opened) {
-                    self.groups.on_log_opened(host, found);
-                } else if let Some(NotOpened::Lost(_)) = host.groups_log.fault() {
-                    self.groups.answer_first_request(host);
-                }
             }
             TaskResult::DiskChecked(found) => {
                 if host.on_disk_checked(found) {
@@ -453,7 +407,6 @@ impl EventLoop {
                     control.on_disk_checked(host, report);
                 }
             }
-            TaskResult::GroupsDiskChecked(found) => host.on_groups_disk_checked(found),
             TaskResult::SpaceReclaimed { took, result } => {
                 host.on_space_reclaimed(took, &result);
                 if host.disk.read_only && result == Ok(Reclaimed::All) {
@@ -462,6 +415,7 @@ impl EventLoop {
                     control.step(host, Input::TakeSnapshot);
                 }
             }
+            other => self.groups.on_result(host, other),
         }
     }
 
@@ -482,25 +436,12 @@ impl EventLoop {
         if end.poisoned {
             self.control.give_up_damaged_store().await;
             self.host.record_lost_entries().await;
-            self.record_lost_groups_log().await;
+            self.host.record_lost_groups_log(&mut self.results).await;
             return end;
         }
-        self.record_lost_groups_log().await;
+        self.host.record_lost_groups_log(&mut self.results).await;
         self.control.close().await;
         end
-    }
-
-    /// Waits until a log of groups that has lost entries is moved aside. The log looks
-    /// intact, so the next start would vote with it.
-    async fn record_lost_groups_log(&mut self) {
-        while self.host.groups_log.is_giving_up()
-            && let Some(result) = self.results.recv().await
-        {
-            if let TaskResult::GroupsLogOpened(opened) = result {
-                // After a failure, this starts the next attempt.
-                self.host.on_groups_log_opened(*opened);
-            }
-        }
     }
 }
 

@@ -15,7 +15,7 @@ use host::TaskResult;
 use host::applier::Batch;
 use host::groups::GroupRequest;
 use host::limits::stall::{Pace, SLOW};
-use host::log_writer::WriteResult;
+use host::log_writer::{WriteResult, write_ended};
 use tokio::sync::watch;
 use transport::Inbound;
 
@@ -66,7 +66,7 @@ impl EventLoop {
             Some(stop) = stop_request(&mut self.control.shared.stop), if awaits_stop => {
                 LoopInput::Requests(vec![stop])
             }
-            written = self.host.writer.ended() => LoopInput::Written(written),
+            written = write_ended(self.host.writer.as_mut()) => LoopInput::Written(written),
             written = self.host.groups_log.ended() => LoopInput::GroupsWritten(written),
             applied = self.control.group.applier.ended() => LoopInput::Applied(applied),
             Some(result) = self.results.recv() => LoopInput::Result(result),

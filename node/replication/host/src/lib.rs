@@ -3,7 +3,7 @@
 //!
 //! The control group has a log and I/O threads of its own; its owner (the crate `control`) also
 //! runs the event loop. All other groups are created, used and removed through [`Groups`] while the
-//! node runs. They share a second log.
+//! node runs. They share a second log. The storage process of a worker has only such groups.
 //!
 //! # Append, sync, send, apply, answer
 //!
@@ -119,8 +119,8 @@ pub enum TaskResult {
 pub struct Host {
     pub shared: Shared,
     pub identity: Identity,
-    /// Writes the log of the control group.
-    pub writer: LogWriter,
+    /// Writes the log of the control group. A storage process has none.
+    pub writer: Option<LogWriter>,
     /// The log of all other groups.
     pub groups_log: GroupsLog,
     /// Why that log must be closed, until the event loop does it.
@@ -154,7 +154,7 @@ impl Host {
     pub fn new(
         shared: Shared,
         identity: Identity,
-        writer: LogWriter,
+        writer: Option<LogWriter>,
         groups_log: GroupsLog,
         disk: DiskState,
         results: mpsc::Sender<TaskResult>,
@@ -175,6 +175,21 @@ impl Host {
             lost_entries: None,
             end: None,
             shared,
+        }
+    }
+
+    /// The log of the control group. Only for managers.
+    pub fn control_log(&self) -> &LogWriter {
+        self.writer.as_ref().expect("a manager has a control group")
+    }
+
+    /// Prepares the next segment of each log that needs one.
+    pub fn create_spare_segments(&mut self) {
+        let logs = [self.writer.as_mut(), self.groups_log.writer_mut()];
+        for log in logs.into_iter().flatten() {
+            if log.needs_spare_segment() {
+                self.shared.tasks.spawn(log.create_spare());
+            }
         }
     }
 

@@ -415,6 +415,14 @@ impl LogWriter {
     }
 }
 
+/// Waits for the running batch of `writer`; never returns if there is none.
+pub async fn write_ended(writer: Option<&mut LogWriter>) -> WriteResult {
+    match writer {
+        Some(writer) => writer.ended().await,
+        None => std::future::pending().await,
+    }
+}
+
 /// The first part of a trim.
 enum Begun {
     Trimmed(LogTrimmed),

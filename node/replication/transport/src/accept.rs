@@ -272,7 +272,8 @@ async fn serve_purpose(
 fn check(shared: &Shared, caller: &Caller, hello: &Hello) -> Result<Purpose, Reject> {
     let purpose = Purpose::try_from(hello.purpose)
         .map_err(|_| Reject::new(Reason::BadGreeting, "unknown connection purpose"))?;
-    let proven = shared.security.check_member(caller, hello.sender());
+    let worker = shared.policy.worker_of(hello.sender());
+    let proven = shared.security.check_member(caller, hello.sender(), worker);
     // It may be a member of an older cluster that has no certificates.
     proven.inspect_err(|_| shared.policy.note_caller(hello))?;
     shared.policy.admit(hello)?;

@@ -178,7 +178,9 @@ async fn handshake(
     purpose: Purpose,
 ) -> Result<(Connection, Greeting), Error> {
     let me = shared.policy.identity().ok_or(Error::NotReady)?;
-    let mut connection = connect(shared, at, Expected::Manager(id)).await?;
+    let worker = shared.policy.worker_of(id);
+    let expected = worker.map_or(Expected::Manager(id), Expected::Worker);
+    let mut connection = connect(shared, at, expected).await?;
     let hello = hello(shared, me, id, purpose);
     connection.send(shared, Kind::Hello, &hello).await?;
     let frame = connection.recv().await?;

@@ -6,7 +6,7 @@
 
 use crate::wire::{Hello, Reason, Reject};
 use base::sync::lock;
-use base::types::{ClusterId, Incarnation, NodeId};
+use base::types::{ClusterId, Incarnation, NodeId, WorkerId};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
@@ -43,6 +43,8 @@ struct Known {
     /// Members of other clusters that tried to connect to this node, also before it belonged to a
     /// cluster: names by peer address.
     callers: BTreeMap<String, String>,
+    /// The workers of members that are storage processes. All other members are managers.
+    workers: BTreeMap<NodeId, WorkerId>,
 }
 
 impl Known {
@@ -83,6 +85,15 @@ impl PeerPolicy {
     pub fn set_members(&self, members: BTreeMap<NodeId, Incarnation>, next_id: NodeId) {
         let mut known = self.known();
         (known.members, known.next_id) = (members, next_id);
+    }
+
+    /// Names the members that prove their identity with the certificate of a worker.
+    pub fn set_workers(&self, workers: BTreeMap<NodeId, WorkerId>) {
+        self.known().workers = workers;
+    }
+
+    pub(super) fn worker_of(&self, id: NodeId) -> Option<WorkerId> {
+        self.known().workers.get(&id).copied()
     }
 
     /// Resets everything to the state of a new node.

@@ -10,8 +10,8 @@
 //! the manager, sends the token, and gets its certificate with the answer ([`Issuer`]).
 
 use crate::wire::{Join, Reason, Reject};
-use base::error::Error as ClientError;
-use base::types::NodeId;
+use base::error::{Code, Error as ClientError};
+use base::types::{NodeId, WorkerId};
 use identity::{Peer, Subject};
 use rt::Stream;
 use rt::net::BoxFuture;
@@ -25,6 +25,16 @@ pub trait Issuer: Send + Sync {
     /// Checks the token of a node that was admitted as `id`, and issues its certificate. Returns it
     /// with the authorities of the cluster, in PEM.
     fn issue(&self, join: Join, id: NodeId) -> BoxFuture<'static, Result<String, ClientError>>;
+}
+
+/// The issuer of a node that nobody joins.
+pub struct NoJoins;
+
+impl Issuer for NoJoins {
+    fn issue(&self, _: Join, _: NodeId) -> BoxFuture<'static, Result<String, ClientError>> {
+        let error = ClientError::new(Code::Forbidden, "this node is not a manager");
+        Box::pin(std::future::ready(Err(error)))
+    }
 }
 
 /// What the transport needs for TLS.
@@ -82,20 +92,30 @@ impl Security {
         })
     }
 
-    /// Checks that a caller is the member `id`, if it has a certificate or needs one.
-    pub(super) fn check_member(&self, caller: &Caller, id: NodeId) -> Result<(), Reject> {
+    /// Checks that a caller is the member `id`, if it has a certificate or needs one. A storage
+    /// process has that of its `worker`.
+    pub(super) fn check_member(
+        &self,
+        caller: &Caller,
+        id: NodeId,
+        worker: Option<WorkerId>,
+    ) -> Result<(), Reject> {
         let refuse = |text: String| Err(Reject::new(Reason::NotProven, text));
+        let subject = worker.map_or(Subject::Manager(id), Subject::Worker);
         match &caller.peer {
-            Some(peer) if peer.identity.subject == Subject::Manager(id) => Ok(()),
+            Some(peer) if peer.identity.subject == subject => Ok(()),
+            None if !self.is_required() => Ok(()),
+            _ if worker.is_some() => refuse(format!(
+                "storage process {id} has not shown the certificate of {subject}"
+            )),
             Some(peer) => refuse(format!(
                 "the caller says that it is manager {id}, but has the certificate of {}",
                 peer.identity.subject
             )),
-            None if self.is_required() => refuse(format!(
+            None => refuse(format!(
                 "manager {id} has shown no certificate, which this cluster requires: \
                  remove the member, then let it join again with an empty data directory and a new manager token"
             )),
-            None => Ok(()),
         }
     }
 

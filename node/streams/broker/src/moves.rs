@@ -8,7 +8,7 @@ use crate::shared::Shared;
 use base::error::Error;
 use base::types::{GroupId, Index, NodeId, Term};
 use host::groups::GroupStatus;
-use raft::eraftpb::{ConfChange, ConfChangeType};
+use host::groups::moves::{self, Step, is_same};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,22 +19,6 @@ use topics::{Command, Partition, Streams};
 const MOVES_MAX: usize = 4;
 /// Pause between two steps of a move.
 pub(crate) const STEP_PAUSE: Duration = Duration::from_millis(200);
-
-/// The next change of a group.
-#[derive(Debug, PartialEq, Eq)]
-enum Step {
-    /// Adds a member that does not vote yet.
-    Add(NodeId),
-    /// Lets a member vote that has nearly all entries.
-    Promote(NodeId),
-    Remove(NodeId),
-    /// A leader does not remove itself.
-    Transfer(NodeId),
-    /// Tells the cluster the voters. Nobody that is no voter any more is needed then.
-    Report,
-    /// Members must catch up, or respond, first.
-    Wait,
-}
 
 impl Reconciler {
     /// Changes the groups that this node leads and whose voters are not the replicas that they
@@ -87,12 +71,6 @@ fn absent(status: &GroupStatus, partition: &Partition) -> Vec<NodeId> {
     cancelled.filter(|node| !is_member(node)).collect()
 }
 
-/// Whether both have the same nodes, in any order.
-fn is_same(nodes: &[NodeId], other: &[NodeId]) -> bool {
-    let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<_>>();
-    set(nodes) == set(other)
-}
-
 /// Does the next step for a group that this node leads in `term`.
 async fn move_on(
     shared: &Shared,
@@ -115,27 +93,17 @@ async fn move_on(
     }
     step = fence_reports(step, &status, partition, &mut lock(&local.reported_absent));
     tracing::debug!(%group, ?step, "moving a replica");
-    let (kind, node) = match step {
-        Step::Add(node) => (ConfChangeType::AddLearnerNode, node),
-        Step::Promote(node) => (ConfChangeType::AddNode, node),
-        Step::Remove(node) => (ConfChangeType::RemoveNode, node),
-        Step::Transfer(to) => return shared.groups.transfer(group, to).await,
-        Step::Wait => return Ok(()),
-        Step::Report => {
-            let command = Command::PartitionVoters {
-                group,
-                term,
-                index: status.commit_index,
-                absent: absent(&status, partition),
-                voters: status.voters,
-            };
-            return shared.control.propose("", &command).await.map(drop);
-        }
+    if step != Step::Report {
+        return step.execute(&shared.groups, group).await;
+    }
+    let command = Command::PartitionVoters {
+        group,
+        term,
+        index: status.commit_index,
+        absent: absent(&status, partition),
+        voters: status.voters,
     };
-    let mut change = ConfChange::default();
-    change.set_change_type(kind);
-    change.node_id = node.0;
-    shared.groups.change(group, change).await
+    shared.control.propose("", &command).await.map(drop)
 }
 
 /// Keeps a late report that a broker is no member from deleting a replica that votes. The control
@@ -189,75 +157,20 @@ fn next_step(
     brokers: &BTreeSet<NodeId>,
     me: NodeId,
 ) -> Step {
-    let (voters, peers) = (&status.voters, &status.peers);
-    let replicas = &partition.replicas;
     // Clients, and the removal of managers, go by the reported voters.
-    if !is_same(voters, &partition.voters) || !absent(status, partition).is_empty() {
+    if !is_same(&status.voters, &partition.voters) || !absent(status, partition).is_empty() {
         return if status.is_confirmed {
             Step::Report
         } else {
             Step::Wait
         };
     }
-    let is_active =
-        |node: &NodeId| *node == me || peers.get(node).is_some_and(|peer| peer.is_active);
-    let has_majority = |voters: &[NodeId]| {
-        let active = voters.iter().filter(|node| is_active(node)).count();
-        active * 2 > voters.len()
-    };
-    let without = |node: NodeId| -> Vec<NodeId> {
-        let others = voters.iter().copied();
-        others.filter(|voter| *voter != node).collect()
-    };
-    let is_wanted = |node: &NodeId| replicas.contains(node);
-    let can_remove = |node: &NodeId| *node != me && has_majority(&without(*node));
-
-    let learners = || peers.keys().filter(|node| !voters.contains(node));
-    if let Some(node) = learners().find(|node| !is_wanted(node)) {
-        return Step::Remove(*node);
-    }
-    // Those that do not come back only make majorities larger.
-    let mut extra = voters.iter().filter(|node| !is_wanted(node));
-    let mut lost = extra
-        .clone()
-        .filter(|node| !brokers.contains(node) && !is_active(node));
-    if let Some(node) = lost.find(|node| can_remove(node)) {
-        return Step::Remove(*node);
-    }
-    let is_ready = |node: &&NodeId| {
-        let peer = peers.get(node);
-        peer.is_some_and(|peer| peer.has_caught_up && peer.has_state)
-    };
-    if let Some(node) = learners().find(is_ready) {
-        let more = [&voters[..], &[*node]].concat();
-        return if has_majority(&more) {
-            Step::Promote(*node)
-        } else {
-            Step::Wait
-        };
-    }
-    if learners().next().is_some() {
-        return Step::Wait;
-    }
-    if let Some(node) = replicas.iter().find(|node| !voters.contains(node)) {
-        return Step::Add(*node);
-    }
-    // A good copy stays while a replica that responds is still getting its own.
-    let state_of = |node: &NodeId| {
-        let peer = peers.get(node).filter(|peer| peer.is_active);
-        peer.map(|peer| peer.has_state)
-    };
-    let is_copying = replicas.iter().any(|node| state_of(node) == Some(false));
-    match extra.next() {
-        None => Step::Wait,
-        Some(node) if is_copying && state_of(node) == Some(true) => Step::Wait,
-        Some(node) if can_remove(node) => Step::Remove(*node),
-        Some(node) if *node == me => match replicas.iter().find(is_ready) {
-            Some(next) => Step::Transfer(*next),
-            None => Step::Wait,
-        },
-        Some(_) => Step::Wait,
-    }
+    moves::next_step(
+        status,
+        &partition.replicas,
+        |node| !brokers.contains(node),
+        me,
+    )
 }
 
 #[cfg(test)]

@@ -353,7 +353,7 @@ impl Control {
         let (now, replica) = (host.now(), &self.group.replica);
         let leads = replica.leads() && replica.best_transfer_target(now).is_some();
         let waits = leads || groups.can_transfer(now);
-        let is_writing = !host.writer.is_idle() || !host.groups_log.is_idle();
+        let is_writing = !host.control_log().is_idle() || !host.groups_log.is_idle();
         let busy = is_writing || !self.group.applier.is_idle() || replica.proposals_len() > 0;
         let late = now >= stopping.deadline;
         (late || !(waits || busy)).then(|| stopping.reason.clone())

@@ -236,8 +236,13 @@ impl Control {
             return respond_error(reply, error.hint("a backup has them"));
         }
         let files_thread = host.files_thread.clone();
-        let read =
-            (host.writer).read_entries(CONTROL_GROUP, from, applied, ARCHIVE_BYTES, files_thread);
+        let read = host.control_log().read_entries(
+            CONTROL_GROUP,
+            from,
+            applied,
+            ARCHIVE_BYTES,
+            files_thread,
+        );
         host.shared.tasks.spawn(async move {
             let answer = match read.await {
                 Ok(entries) => {

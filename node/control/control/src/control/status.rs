@@ -185,7 +185,7 @@ impl Control {
             metrics.cache_hits.increment(hits);
             metrics.cache_misses.increment(misses);
         }
-        if let (Some(own), Some(others)) = (host.writer.stats(), host.groups_log.stats()) {
+        if let (Some(own), Some(others)) = (host.control_log().stats(), host.groups_log.stats()) {
             let segments = own.segments + others.segments;
             metrics.set_wal(own.bytes + others.bytes, segments as u64);
         }

@@ -13,6 +13,7 @@ use base::types::Consistency;
 use base::types::{GroupId, NodeId, Role};
 use handle::Handle;
 use host::group::GroupResult;
+use host::groups::hosted::GroupEvent;
 use host::groups::{GroupCall, GroupStatus};
 use host::limits::disk::DiskUse;
 use host::snapshots::files::FetchResult;
@@ -145,7 +146,7 @@ impl ManualNode {
             self.inner.process();
             let (host, replica) = (&self.inner.host, &self.inner.control.group.replica);
             let is_applied = replica.applied().0 == replica.raft().commit();
-            if is_applied && host.writer.is_idle() && host.groups_log.is_idle() {
+            if is_applied && host.control_log().is_idle() && host.groups_log.is_idle() {
                 return;
             }
             let input = self.clock.real.timeout(WAIT_TIMEOUT, self.inner.next());
@@ -462,7 +463,10 @@ async fn no_earlier_job_can_write_to_a_log_of_groups_that_was_closed() {
     assert!(write().is_ok());
     node.inner.host.exclude(GROUP, "a test");
     node.inner.process();
-    node.inner.record_lost_groups_log().await;
+    node.inner
+        .host
+        .record_lost_groups_log(&mut node.inner.results)
+        .await;
     assert!(wal.lock().unwrap().poisoned().is_some());
     assert!(write().is_err());
 }

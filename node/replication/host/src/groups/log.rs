@@ -10,7 +10,7 @@
 //! file says which members have had a log, so a missing one is noticed, too.
 
 use crate::datadir::{Dirs, create_dir_durably, read_identity_file, record_groups_log};
-use crate::log_writer::{LogWriter, Persisted, WriteResult, wal_options};
+use crate::log_writer::{LogWriter, Persisted, WriteResult, wal_options, write_ended};
 use crate::{Host, TaskResult};
 use base::files::sync_dir;
 use base::sync::lock;
@@ -19,6 +19,7 @@ use rt::{Instant, IoThread};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::mpsc;
 use transport::Identity;
 use wal::{GroupLog, Record, Wal};
 
@@ -141,10 +142,7 @@ impl GroupsLog {
 
     /// Waits for the running batch; never returns if there is none.
     pub async fn ended(&mut self) -> WriteResult {
-        match self.writer_mut() {
-            Some(writer) => writer.ended().await,
-            None => std::future::pending().await,
-        }
+        write_ended(self.writer_mut()).await
     }
 
     /// Starts the next batch if none is running.
@@ -250,7 +248,10 @@ impl Host {
                 return None;
             }
             Err(NotOpened::Lost(reason)) => {
-                tracing::error!(%reason, "this manager has lost the log of its partitions: {REPLACE}");
+                // A storage process replaces its log by itself.
+                if self.writer.is_some() {
+                    tracing::error!(%reason, "this manager has lost the log of its partitions: {REPLACE}");
+                }
                 self.groups_log.lost = None;
                 self.groups_log.state = State::Closed(NotOpened::Lost(reason));
                 return None;
@@ -262,17 +263,30 @@ impl Host {
         Some(groups)
     }
 
+    /// Waits until a log of groups that has lost entries is moved aside. The log looks intact, so
+    /// the next start would vote with it.
+    pub async fn record_lost_groups_log(&mut self, results: &mut mpsc::Receiver<TaskResult>) {
+        while self.groups_log.is_giving_up()
+            && let Some(result) = results.recv().await
+        {
+            if let TaskResult::GroupsLogOpened(opened) = result {
+                // After a failure, this starts the next attempt.
+                self.on_groups_log_opened(*opened);
+            }
+        }
+    }
+
     /// The log of a group; none if it is closed. Then the group does not run any more.
     pub(crate) fn log_of(&self, group: GroupId) -> Option<&LogWriter> {
         match group {
-            CONTROL_GROUP => Some(&self.writer),
+            CONTROL_GROUP => self.writer.as_ref(),
             _ => self.groups_log.writer(),
         }
     }
 
     pub(crate) fn log_of_mut(&mut self, group: GroupId) -> Option<&mut LogWriter> {
         match group {
-            CONTROL_GROUP => Some(&mut self.writer),
+            CONTROL_GROUP => self.writer.as_mut(),
             _ => self.groups_log.writer_mut(),
         }
     }

@@ -5,11 +5,12 @@
 //! members, after every start of the node. The host remembers only logs, not state machines.
 //!
 //! Behind it: [`set`], the running groups; [`hosted`], one of them; [`restore`], its start;
-//! [`log`], their log; `heartbeats`, which lets them be quiet.
+//! [`log`], their log; `heartbeats`, which lets them be quiet; [`moves`], changes of members.
 
 mod heartbeats;
 pub mod hosted;
 pub mod log;
+pub mod moves;
 pub mod restore;
 pub mod set;
 

@@ -11,8 +11,8 @@ use crate::groups::restore::StoredGroup;
 use crate::groups::{GroupCall, GroupRequest, Opening, StartingGroup};
 use crate::limits::backlog::Backlogs;
 use crate::limits::stall::{Pace, STALLED};
-use crate::log_writer::{Persisted, REMOVAL};
-use crate::{BOOTSTRAP_POSITION, Host};
+use crate::log_writer::{LogTrimmed, Persisted, REMOVAL, WriteResult};
+use crate::{BOOTSTRAP_POSITION, Host, TaskResult};
 use base::error::{Code, Error};
 use base::types::{CONTROL_GROUP, GroupId, Index, NODE_GROUP, NodeId};
 use bytes::Bytes;
@@ -409,6 +409,69 @@ impl GroupSet {
         self.deliver_all(host, || GroupEvent::Unreachable(peer));
     }
 
+    /// Handles the result of a task. Ignores those that only the control group starts.
+    pub fn on_result(&mut self, host: &mut Host, result: TaskResult) {
+        match result {
+            TaskResult::Group(group, result) => {
+                self.deliver(host, group, GroupEvent::Result(result));
+            }
+            TaskResult::Replica(owner, result) => {
+                if let Some(group) = owner.running_group() {
+                    self.deliver(host, group, GroupEvent::Result(result));
+                }
+            }
+            TaskResult::BatchEnded(group) => self.deliver(host, group, GroupEvent::BatchEnded),
+            TaskResult::LogTrimmed(_, Ok(LogTrimmed { held_by, log_bytes })) => {
+                for group in held_by {
+                    self.deliver(host, group, GroupEvent::LogHeld { log_bytes });
+                }
+            }
+            // After a failure, the log was closed.
+            TaskResult::LogTrimmed(_, Err(reason)) if host.groups_log.writer().is_some() => {
+                host.groups_fault = Some(NotOpened::Failed(reason));
+            }
+            TaskResult::GroupsLogOpened(opened) => {
+                if let Some(found) = host.on_groups_log_opened(*opened) {
+                    self.on_log_opened(host, found);
+                } else if let Some(NotOpened::Lost(_)) = host.groups_log.fault() {
+                    self.answer_first_request(host);
+                }
+            }
+            TaskResult::GroupsDiskChecked(found) => host.on_groups_disk_checked(found),
+            TaskResult::LogTrimmed(..)
+            | TaskResult::DiskChecked(_)
+            | TaskResult::SpaceReclaimed { .. } => {}
+        }
+    }
+
+    /// Starts the next write to the log, and closes the groups if the log has failed. Returns
+    /// whether a write has completed at once, so that there is more work.
+    pub fn start_write(&mut self, host: &mut Host) -> bool {
+        let persisted = host.groups_log.start();
+        if let Some(persisted) = &persisted {
+            self.on_persisted(host, persisted);
+        }
+        if let Some(fault) = host.groups_fault.take() {
+            self.close_all(host, fault);
+        }
+        persisted.is_some()
+    }
+
+    /// A write to the log has ended.
+    pub fn on_written(&mut self, host: &mut Host, result: WriteResult) {
+        match result {
+            WriteResult::Done(persisted) => {
+                if !persisted.took.is_zero() {
+                    host.shared.metrics.observe_sync(persisted.took);
+                }
+                self.on_persisted(host, &persisted);
+            }
+            // The writer tries again. Nobody else has to wait for that.
+            WriteResult::DiskFull => {}
+            WriteResult::Failed(reason) => host.groups_fault = Some(NotOpened::Failed(reason)),
+        }
+    }
+
     /// A batch of the log is durable.
     pub fn on_persisted(&mut self, host: &mut Host, persisted: &Persisted) {
         for (group, number) in &persisted.numbers {
@@ -435,9 +498,10 @@ impl GroupSet {
         live_peers.send_if_modified(|peers| peers.insert(from));
     }
 
-    /// Handles a tick of the profile's clock. `peers` are the other managers.
+    /// Handles a tick of the profile's clock. `peers` are the other nodes.
     pub fn tick(&mut self, host: &mut Host, peers: impl FnOnce() -> Vec<NodeId>) {
-        if self.running.is_empty() {
+        // A storage process without replicas still needs to know which peers are alive.
+        if self.running.is_empty() && host.writer.is_some() {
             return;
         }
         self.deliver_awake(host, || GroupEvent::Tick);

@@ -213,7 +213,7 @@ impl Host {
         }
         self.disk.next_check = now.plus(self.shared.knobs.disk_check);
         self.check_groups_disk();
-        if std::mem::replace(&mut self.disk.is_checking, true) {
+        if self.writer.is_none() || std::mem::replace(&mut self.disk.is_checking, true) {
             return;
         }
         let dirs = Dirs::new(&self.shared.config.data_dir);
@@ -233,9 +233,8 @@ impl Host {
 
     /// The same for a volume that only the other groups use.
     fn check_groups_disk(&mut self) {
-        if !self.disk.volumes.are_groups_apart()
-            || std::mem::replace(&mut self.disk.is_checking_groups, true)
-        {
+        let is_shared = self.writer.is_some() && !self.disk.volumes.are_groups_apart();
+        if is_shared || std::mem::replace(&mut self.disk.is_checking_groups, true) {
             return;
         }
         let volumes = self.disk.volumes.clone();
@@ -247,6 +246,10 @@ impl Host {
         self.disk.is_checking_groups = false;
         self.disk.groups_space = found;
         self.disk.groups_free = found.map(|space| space.free);
+        if self.writer.is_none() {
+            self.disk.free = self.disk.groups_free;
+            self.set_read_only(!self.accepts_entries());
+        }
     }
 
     /// Enters or leaves read-only mode. Leaves it only with some space to spare, to avoid frequent
@@ -286,7 +289,7 @@ impl Host {
 
     /// What the control group uses of the disk.
     pub fn disk_report(&self, found: DiskUse) -> DiskReport {
-        let (marked, log_bytes) = self.writer.control_bytes_after_mark();
+        let (marked, log_bytes) = self.control_log().control_bytes_after_mark();
         let least = (self.shared.knobs.disk_low_bytes).saturating_mul(LONG_LOG_FACTOR);
         DiskReport {
             state_bytes: found.state,
@@ -405,7 +408,7 @@ impl Host {
     /// Why this node should not lead; none if it may.
     pub fn unhealthy_reason(&self, now: Instant) -> Option<&'static str> {
         let timeout = self.shared.config.profile.election_max();
-        let running = self.writer.running_for(now);
+        let running = self.writer.as_ref().and_then(|log| log.running_for(now));
         if self.disk.read_only {
             Some("its disk is nearly full")
         } else if running.is_some_and(|span| span >= timeout) {
@@ -426,7 +429,7 @@ impl Host {
 
     /// Whether a write to one of the logs takes far too long.
     pub fn is_log_stalled(&self, now: Instant) -> bool {
-        let logs = [Some(&self.writer), self.groups_log.writer()];
+        let logs = [self.writer.as_ref(), self.groups_log.writer()];
         let mut running = logs
             .into_iter()
             .flatten()

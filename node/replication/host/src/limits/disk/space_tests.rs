@@ -10,7 +10,6 @@ use base::knobs::Knobs;
 use base::types::{ClusterId, Incarnation, NodeId};
 use base::view::Writes;
 use rt::clock::{ClockDriver, Sleep};
-use rt::net::BoxFuture;
 use std::sync::{Arc, Mutex};
 use store::Store;
 use tokio::sync::{mpsc, watch};
@@ -31,18 +30,6 @@ impl ClockDriver for ManualClock {
 
     fn sleep_until(&self, _: Instant) -> Sleep {
         Box::pin(std::future::pending())
-    }
-}
-
-struct NoJoins;
-
-impl transport::Issuer for NoJoins {
-    fn issue(
-        &self,
-        _: transport::wire::Join,
-        _: NodeId,
-    ) -> BoxFuture<'static, Result<String, base::error::Error>> {
-        unreachable!("nobody connects")
     }
 }
 
@@ -69,7 +56,7 @@ impl Node {
             security: Security {
                 tls: tls::Tls::new(env.clock.clone(), Arc::new(|_: &identity::Peer| false)),
                 requires_certificates: watch::channel(None).1,
-                issuer: Arc::new(NoJoins),
+                issuer: Arc::new(transport::security::NoJoins),
             },
             inbound: mpsc::channel(1).0,
             advertise: transport::Addresses::default(),
@@ -97,7 +84,14 @@ impl Node {
             name: "n1".to_owned(),
         };
         let groups_log = GroupsLog::new(&shared, &me);
-        let host = Host::new(shared, me, writer, groups_log, disk, mpsc::channel(1).0);
+        let host = Host::new(
+            shared,
+            me,
+            Some(writer),
+            groups_log,
+            disk,
+            mpsc::channel(1).0,
+        );
         Node {
             host,
             store,
