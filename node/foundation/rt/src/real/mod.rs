@@ -16,6 +16,7 @@ mod freezer;
 mod keeper;
 mod proc;
 mod processes;
+mod unix;
 mod watchdog;
 
 use crate::clock::{ClockDriver, Instant, Sleep};
@@ -26,6 +27,7 @@ use crate::process::{ContainerRuntime, HostInfo, HostUsage, ResourceUsage, Threa
 use crate::real::dial::{Resolver, connect_any};
 pub use crate::real::keeper::{KEEP, keep};
 use crate::real::processes::OsProcesses;
+pub use crate::real::unix::unix_net;
 use crate::real::watchdog::boot_time;
 use crate::{Clock, Env, IoThreads, Journal, Net, RecentLog, Rngs, Spawner};
 use base::types::NodeId;
