@@ -1,1 +1,26 @@
-//! The log entries, the state and the local protocol of a replicated volume.
+//! The replicated state of a volume apart from its data: who may write, and in which order.
+//!
+//! Reading order: [`command`], the log entries; [`header`], the state machine that accepts or
+//! refuses them; [`lease`], how long a new writer waits for the previous one; [`protocol`], the
+//! messages between a device and its storage process.
+//!
+//! This crate is pure. `block-store` stores the blocks, and `device` writes and reads them.
+
+pub mod command;
+pub mod header;
+pub mod lease;
+pub mod protocol;
+
+pub use command::{Attach, Attachment, Change, Command, Write};
+pub use header::{Header, Outcome, Verdict};
+pub use lease::LeaseTimer;
+pub use protocol::{Read, ReadError, ReadOutput};
+
+/// The unit of writes, reads and checksums.
+pub const BLOCK_BYTES: usize = 4096;
+
+/// The largest volume, 16 TiB less one block: ext4 has no larger files for its image.
+pub const VOLUME_BLOCKS_MAX: u64 = (1 << 32) - 1;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,162 @@
+//! The state machine that decides which commands take effect. It uses no clock.
+
+use crate::command::{Attach, Attachment, Command, Write};
+use crate::protocol::{Read, ReadError};
+use crate::{BLOCK_BYTES, VOLUME_BLOCKS_MAX};
+use bytes::Bytes;
+use prost::Message;
+
+/// The replicated state of a volume, without its blocks. A new volume has the default: no size.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Header {
+    #[prost(uint64, tag = "1")]
+    pub size_blocks: u64,
+    #[prost(bool, tag = "2")]
+    pub is_formatted: bool,
+    /// The highest generation that has attached.
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    /// The latest writer.
+    #[prost(message, required, tag = "4")]
+    pub attachment: Attachment,
+    /// False after `Detach`.
+    #[prost(bool, tag = "5")]
+    pub is_attached: bool,
+    /// The last batch that was applied in this epoch.
+    #[prost(uint64, tag = "6")]
+    pub sequence: u64,
+    /// The longest lease duration of all writers since the last `Detach`.
+    #[prost(uint32, tag = "7")]
+    pub lease_ms: u32,
+}
+
+/// What became of a command. Only `Applied` changes anything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum Verdict {
+    /// It is malformed, or reaches beyond the end of the volume.
+    Invalid = 0,
+    Applied = 1,
+    /// It has taken effect before.
+    Duplicate = 2,
+    /// A batch or an epoch does not follow the current one.
+    OutOfOrder = 3,
+    /// Its epoch has ended, or its generation is outdated.
+    Fenced = 4,
+}
+
+/// The response to a command.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Outcome {
+    #[prost(enumeration = "Verdict", tag = "1")]
+    pub verdict: i32,
+    /// The state after the command.
+    #[prost(message, required, tag = "2")]
+    pub header: Header,
+}
+
+impl Header {
+    /// Applies a committed command. The caller stores the changes of a `Write` if, and only if, the
+    /// verdict is [`Verdict::Applied`].
+    pub fn apply(&mut self, command: &Command) -> Verdict {
+        match command {
+            Command::Attach(attach) => self.attach(attach),
+            Command::Write(write) => self.write(write),
+            Command::Detach(writer) if *writer == self.attachment && !self.is_attached => {
+                Verdict::Duplicate
+            }
+            Command::Renew(writer) | Command::Detach(writer) | Command::Formatted(writer)
+                if !self.is_writer(*writer) =>
+            {
+                Verdict::Fenced
+            }
+            Command::Renew(_) => Verdict::Applied,
+            Command::Detach(_) => {
+                self.is_attached = false;
+                self.lease_ms = 0;
+                Verdict::Applied
+            }
+            Command::Formatted(_) => {
+                self.is_formatted = true;
+                Verdict::Applied
+            }
+            Command::Grow(blocks) if *blocks > VOLUME_BLOCKS_MAX => Verdict::Invalid,
+            Command::Grow(blocks) if *blocks <= self.size_blocks => Verdict::Duplicate,
+            Command::Grow(blocks) => {
+                self.size_blocks = *blocks;
+                Verdict::Applied
+            }
+        }
+    }
+
+    /// The encoded [`Outcome`] of the command that was applied last.
+    pub fn outcome(&self, verdict: Verdict) -> Bytes {
+        let outcome = Outcome {
+            verdict: verdict.into(),
+            header: *self,
+        };
+        outcome.encode_to_vec().into()
+    }
+
+    /// Whether an exact image with this header may answer `read`.
+    ///
+    /// A read names a batch and not a log index. Renewals advance the index too, so after a forced
+    /// promotion a replica would reach any index without having the writes.
+    pub fn check_read(&self, read: &Read) -> Result<(), ReadError> {
+        if self.attachment.epoch < read.attachment.epoch {
+            return Err(ReadError::Behind);
+        }
+        if !self.is_writer(read.attachment) {
+            return Err(ReadError::Fenced);
+        }
+        if self.sequence < read.sequence || self.size_blocks < read.range().end {
+            return Err(ReadError::Behind);
+        }
+        Ok(())
+    }
+
+    pub fn size_bytes(&self) -> u64 {
+        self.size_blocks.saturating_mul(BLOCK_BYTES as u64)
+    }
+
+    pub fn is_writer(&self, attachment: Attachment) -> bool {
+        self.is_attached && self.attachment == attachment
+    }
+
+    fn attach(&mut self, attach: &Attach) -> Verdict {
+        if attach.generation < self.generation {
+            return Verdict::Fenced;
+        }
+        if self.is_writer(attach.attachment) {
+            return Verdict::Duplicate;
+        }
+        if attach.attachment.epoch != self.attachment.epoch + 1 {
+            return Verdict::OutOfOrder;
+        }
+        self.generation = attach.generation;
+        self.attachment = attach.attachment;
+        self.is_attached = true;
+        self.sequence = 0;
+        self.lease_ms = self.lease_ms.max(attach.lease_ms);
+        Verdict::Applied
+    }
+
+    fn write(&mut self, write: &Write) -> Verdict {
+        if !self.is_writer(write.attachment) {
+            return Verdict::Fenced;
+        }
+        // A repeated batch would undo later ones, and one after a gap would overtake earlier ones.
+        if write.sequence <= self.sequence {
+            return Verdict::Duplicate;
+        }
+        if write.sequence > self.sequence + 1 {
+            return Verdict::OutOfOrder;
+        }
+        let size_blocks = self.size_blocks;
+        if !(write.changes.iter()).all(|change| change.is_valid(size_blocks)) {
+            return Verdict::Invalid;
+        }
+        self.sequence = write.sequence;
+        Verdict::Applied
+    }
+}

@@ -1,0 +1,240 @@
+//! The state of one epoch, which the callers and the tasks of a device share, and its requests.
+
+use crate::buffer::Buffer;
+use crate::link::Link;
+use crate::{Config, Error, Lease, Limits};
+use base::sync::lock;
+use base::types::GroupId;
+use block::protocol::{Operation, Reply};
+use block::{
+    Attach, Attachment, BLOCK_BYTES, Command, Header, Outcome, Read, ReadError, ReadOutput, Verdict,
+};
+use prost::Message;
+use rand_chacha::ChaCha8Rng;
+use rand_core::RngCore;
+use rt::{Backoff, Clock, Env};
+use std::ops::Range;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+pub(crate) fn backoff() -> Backoff {
+    Backoff::new(Duration::from_millis(10), Duration::from_millis(200))
+}
+
+pub(crate) struct Session {
+    pub(crate) clock: Clock,
+    pub(crate) group: GroupId,
+    pub(crate) limits: Limits,
+    pub(crate) attachment: Attachment,
+    pub(crate) buffer: Mutex<Buffer>,
+    /// Wakes the pipeline after a change of the buffer.
+    pub(crate) buffer_changed: Notify,
+    /// Wakes flushes, and writes that wait for room.
+    commits: watch::Sender<()>,
+    lease: watch::Sender<Lease>,
+    size_bytes: AtomicU64,
+    is_formatted: AtomicBool,
+    link: Link,
+    rng: Mutex<ChaCha8Rng>,
+}
+
+impl Session {
+    /// Starts a new epoch. The session has no lease yet.
+    pub(crate) async fn attach(env: &Env, config: &Config) -> Result<Session, Error> {
+        let (clock, group, generation) = (env.clock.clone(), config.group, config.generation);
+        let name = format!("device {group} {:?} {}", clock.now(), clock.wall_ms());
+        let mut rng = env.rngs.stream(&name);
+        let link = Link::start(env, config);
+        let mut attach = Attach {
+            // A refusal reveals the current epoch.
+            attachment: Attachment {
+                epoch: 1,
+                nonce: rng.next_u64(),
+            },
+            generation,
+            lease_ms: u32::try_from(config.limits.lease.as_millis()).unwrap_or(u32::MAX),
+        };
+        let mut pauses = backoff();
+        let header = loop {
+            let reply = link.call(proposal(&Command::Attach(attach))).await;
+            if let Some(outcome) = outcome_of(group, reply) {
+                if outcome.header.is_writer(attach.attachment) {
+                    break outcome.header;
+                }
+                if outcome.verdict() == Verdict::Fenced {
+                    return Err(Error::Fenced);
+                }
+                attach.attachment.epoch = outcome.header.attachment.epoch + 1;
+                pauses.reset();
+            }
+            clock.sleep(pauses.next(&mut rng)).await;
+        };
+        tracing::debug!(%group, ?header, "attached the volume");
+        Ok(Session {
+            clock,
+            group,
+            limits: config.limits,
+            attachment: header.attachment,
+            buffer: Mutex::new(Buffer::new(config.limits)),
+            buffer_changed: Notify::new(),
+            commits: watch::Sender::new(()),
+            lease: watch::Sender::new(Lease::Expired),
+            size_bytes: AtomicU64::new(header.size_bytes()),
+            is_formatted: AtomicBool::new(header.is_formatted),
+            link,
+            rng: Mutex::new(rng),
+        })
+    }
+
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.size_bytes.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn is_formatted(&self) -> bool {
+        self.is_formatted.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn lease(&self) -> watch::Receiver<Lease> {
+        self.lease.subscribe()
+    }
+
+    /// Does nothing once the session has ended.
+    pub(crate) fn set_lease(&self, new: Lease) {
+        let has_changed = self.lease.send_if_modified(|lease| {
+            !matches!(lease, Lease::Ended(_)) && std::mem::replace(lease, new) != new
+        });
+        if has_changed {
+            let epoch = self.attachment.epoch;
+            tracing::debug!(group = %self.group, epoch, lease = ?new, "the lease has changed");
+        }
+    }
+
+    pub(crate) fn end(&self, error: Error) {
+        self.set_lease(Lease::Ended(error));
+    }
+
+    /// Runs `work` until the session ends.
+    pub(crate) async fn unless_ended<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        tokio::select! {
+            biased; // After the end nothing succeeds, not even an empty flush.
+            error = self.ended() => Err(error),
+            output = work => Ok(output),
+        }
+    }
+
+    /// Tries `attempt` now and after each commit, until it returns true.
+    pub(crate) async fn wait_for(&self, attempt: impl Fn(&mut Buffer) -> bool) {
+        let mut commits = self.commits.subscribe();
+        loop {
+            let is_done = attempt(&mut lock(&self.buffer));
+            if is_done {
+                return;
+            }
+            commits.changed().await.expect("the session has the sender");
+        }
+    }
+
+    pub(crate) fn next_pause(&self, pauses: &mut Backoff) -> Duration {
+        pauses.next(&mut *lock(&self.rng))
+    }
+
+    /// Queues `command` immediately. Returns its verdict, or none if the outcome is unknown.
+    pub(crate) fn propose<'a>(
+        &'a self,
+        command: &Command,
+    ) -> impl Future<Output = Option<Verdict>> + Send + use<'a> {
+        let committed = lock(&self.buffer).committed();
+        let reply = self.link.call(proposal(command));
+        async move {
+            let outcome = outcome_of(self.group, reply.await)?;
+            self.observe(&outcome.header, committed);
+            Some(outcome.verdict())
+        }
+    }
+
+    /// Proposes `command` until it is committed.
+    pub(crate) async fn execute(&self, command: Command) -> Result<(), Error> {
+        let mut pauses = backoff();
+        loop {
+            match self.propose(&command).await {
+                Some(Verdict::Applied | Verdict::Duplicate) => return Ok(()),
+                Some(Verdict::Fenced) => return Err(Error::Fenced),
+                Some(Verdict::Invalid) => return Err(Error::OutOfRange),
+                Some(Verdict::OutOfOrder) | None => {}
+            }
+            self.clock.sleep(self.next_pause(&mut pauses)).await;
+        }
+    }
+
+    /// Reads from a replica that has the batch `sequence`, and waits while there is none.
+    pub(crate) async fn read(&self, sequence: u64, range: Range<u64>) -> Result<ReadOutput, Error> {
+        let read = Read {
+            attachment: self.attachment,
+            sequence,
+            first_block: range.start,
+            blocks: range.end - range.start,
+        };
+        let mut pauses = backoff();
+        loop {
+            match self.link.call(Operation::Read(read)).await.into_read() {
+                Ok(output) if output.data.len() == read.blocks as usize * BLOCK_BYTES => {
+                    return Ok(output);
+                }
+                Ok(_) | Err(ReadError::Corrupt) => return Err(Error::Corrupt),
+                Err(ReadError::Fenced) => {
+                    self.end(Error::Fenced);
+                    return Err(Error::Fenced);
+                }
+                Err(error @ (ReadError::Behind | ReadError::Unavailable)) => {
+                    tracing::debug!(group = %self.group, ?read, ?error, "retrying a read");
+                }
+            }
+            self.clock.sleep(self.next_pause(&mut pauses)).await;
+        }
+    }
+
+    /// Learns from the header after a command, which was sent when the batch `committed` was known
+    /// to be committed. Thus each response acknowledges all earlier batches.
+    fn observe(&self, header: &Header, committed: u64) {
+        if !header.is_writer(self.attachment) {
+            return self.end(Error::Fenced);
+        }
+        if header.sequence < committed {
+            // The file system's cache no longer matches the volume, and would corrupt it.
+            return self.end(Error::WritesLost);
+        }
+        self.size_bytes
+            .fetch_max(header.size_bytes(), Ordering::SeqCst);
+        self.is_formatted
+            .fetch_or(header.is_formatted, Ordering::SeqCst);
+        if lock(&self.buffer).commit(header.sequence) {
+            self.commits.send_replace(());
+            self.buffer_changed.notify_one();
+        }
+    }
+
+    async fn ended(&self) -> Error {
+        let mut lease = self.lease();
+        loop {
+            let current = *lease.borrow_and_update();
+            if let Lease::Ended(error) = current {
+                return error;
+            }
+            lease.changed().await.expect("the session has the sender");
+        }
+    }
+}
+
+fn proposal(command: &Command) -> Operation {
+    Operation::Propose(command.to_vec().into())
+}
+
+fn outcome_of(group: GroupId, reply: Reply) -> Option<Outcome> {
+    let Reply::Committed(outcome) = reply else {
+        tracing::debug!(%group, ?reply, "retrying a command");
+        return None;
+    };
+    Outcome::decode(outcome).ok()
+}
