@@ -66,6 +66,15 @@ pub trait Executor: Send + Sync {
         Box::pin(async { Ok(()) })
     }
 
+    /// Tries the network volumes of a future task, so that a wrong address stops no old one.
+    fn check_network_volumes(
+        &self,
+        _assignment: Arc<Assignment>,
+        _secrets: Vec<SecretFile>,
+    ) -> BoxFuture<'static, Result<(), ExecutorError>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Replaces the set of images to keep. No image is collected before the first call.
     fn retain_images(&self, _images: Vec<ImageUse>) {}
 

@@ -192,6 +192,10 @@ fn deleted_files(bundle: &Path) -> Option<Usage> {
         let volumes = volume_mounts(&threads[0]);
         let open = threads.iter().flat_map(|thread| list(thread.join("fd")));
         for link in open.chain(list(Path::new("/proc").join(id).join("map_files"))) {
+            // Comes first, because `stat` waits for the server of a volume.
+            if mount_id(&link).is_some_and(|mount| volumes.contains(&mount)) {
+                continue;
+            }
             let Ok(file) = fs::metadata(&link) else {
                 continue;
             };
@@ -199,7 +203,6 @@ fn deleted_files(bundle: &Path) -> Option<Usage> {
                 return Some(UNMEASURABLE);
             }
             if file.nlink() == 0
-                && mount_id(&link).is_none_or(|mount| !volumes.contains(&mount))
                 && seen.insert((file.dev(), file.ino()))
                 && disk_size(&link) == disk
             {
@@ -224,8 +227,10 @@ fn volume_mounts(thread: &Path) -> BTreeSet<u64> {
 
 fn mount_id(path: &Path) -> Option<u64> {
     use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+    // `AT_STATX_DONT_SYNC`, which rustix lacks on musl.
+    let dont_sync = AtFlags::from_bits_retain(0x4000);
     Some(
-        statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)
+        statx(CWD, path, dont_sync, StatxFlags::MNT_ID)
             .ok()?
             .stx_mnt_id,
     )

@@ -24,7 +24,8 @@
 //! programs of operators; `overlay`, root file systems without a copy; `mounts`; `seccomp`, the
 //! filter for system calls; `network`, their namespaces and name files; `host`, what they get from
 //! the machine; [`shim`], their standard streams; [`image_config`]; `import`; `subpaths`; `copy`;
-//! `upload` and [`saved_image`], images without a registry; `eviction`.
+//! `upload` and [`saved_image`], images without a registry; `eviction`; `network_volumes`;
+//! `signals`.
 //!
 //! Caveats:
 //! - Files that a container writes outlive the attempt, but not the task.
@@ -61,12 +62,14 @@ mod layers;
 mod locks;
 mod mounts;
 mod network;
+mod network_volumes;
 mod overlay;
 mod pull;
 pub mod saved_image;
 mod seccomp;
 mod serve;
 pub mod shim;
+mod signals;
 mod stack;
 mod start;
 mod store;
@@ -95,14 +98,14 @@ use api_types::images::{NodeImages, Pruned};
 use base::error::Error;
 use base::sync::lock;
 use base::types::TaskId;
-use bundle::{Bundle, STOP_SIGNAL};
+use bundle::Bundle;
 use files::disk_error;
 use key::{Key, handle, parse_handle};
 use locks::{ImageLocks, Preparing};
 use rt::net::BoxFuture;
 use rt::process::ContainerRuntime;
 use rt::processes::{Command, ExitInfo, Freezing, ProcessId, Usage};
-use rt::{Clock, Env, Images, Instant, IoThread, Processes, TaskGroup, processes};
+use rt::{Clock, Env, Images, Instant, IoThread, Processes, TaskGroup};
 use service::spec::{Health, HealthCheck};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -381,36 +384,6 @@ impl ContainerExecutor {
         self.process.clear_secrets(key.task).await;
     }
 
-    /// The signal for a graceful stop of the container.
-    async fn stop_signal(&self, task: TaskId) -> String {
-        let file = self.bundle(task).join("config.json");
-        let read = self.io_thread.run(move || fs::read(file).ok()).await;
-        let config: serde_json::Value = read
-            .ok()
-            .flatten()
-            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
-            .unwrap_or_default();
-        let named = config["annotations"][STOP_SIGNAL].as_str();
-        named.unwrap_or("TERM").to_owned()
-    }
-
-    /// Sends a signal to a container; if the runtime cannot deliver it, to the runtime itself.
-    async fn signal_container(&self, key: Key, process: ProcessId, signal: Signal) {
-        let (name, direct) = match signal {
-            Signal::Term | Signal::Stop(_) => {
-                (self.stop_signal(key.task).await, processes::Signal::Term)
-            }
-            Signal::Kill => ("KILL".to_owned(), processes::Signal::Kill),
-        };
-        if self.run_runtime(&["kill", &self.id(key), &name]).await {
-            return;
-        }
-        // The container has ended, or has not started yet.
-        if let Err(error) = self.processes.signal(process, direct) {
-            tracing::warn!(%key, ?signal, %error, "cannot signal a container");
-        }
-    }
-
     /// All running containers of this worker.
     async fn running_containers(&self) -> Result<Vec<RunningAttempt>, String> {
         let prefix = self.mark_prefix();
@@ -530,6 +503,23 @@ impl Executor for ContainerExecutor {
             let dir = this.dir.clone();
             let check = move || mounts::prepare_binds(&dir, &assignment);
             on_io_thread(&this.io_thread, check).await
+        })
+    }
+
+    fn check_network_volumes(
+        &self,
+        assignment: Arc<Assignment>,
+        secrets: Vec<SecretFile>,
+    ) -> BoxFuture<'static, Result<(), ExecutorError>> {
+        // It must clean up even if the caller gives up.
+        let (sender, result) = tokio::sync::oneshot::channel();
+        let check = self.clone().try_network_volumes(assignment, secrets);
+        self.tasks
+            .spawn(async move { drop(sender.send(check.await)) });
+        Box::pin(async {
+            result
+                .await
+                .unwrap_or_else(|_| Err(temporary_error("the worker is stopping")))
         })
     }
 

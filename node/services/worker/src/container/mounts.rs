@@ -63,6 +63,11 @@ pub(super) fn add(mounts: &mut Vec<Value>, spec: &Spec, secrets: &Path) {
         options.extend(bind.follow_mounts.then_some("rslave"));
         add("bind", Path::new(&bind.source), &bind.target, &options);
     }
+    for (index, volume) in container.network_volumes.iter().enumerate() {
+        let source = super::network_volumes::source(index);
+        let access = if volume.read_only { "ro" } else { "rw" };
+        add("bind", &source, &volume.target, &["rbind", access]);
+    }
     let dirs = &container.secret_dirs;
     let files = spec.secrets.iter().map(|mount| &mount.target);
     let files =

@@ -2,7 +2,9 @@
 
 use super::files::{self, disk_error};
 use super::key::{Key, handle};
-use super::{ContainerExecutor, on_io_thread, overlay, shim, store, temporary_error};
+use super::{
+    ContainerExecutor, network_volumes, on_io_thread, overlay, shim, store, temporary_error,
+};
 use crate::executor::Executor;
 use crate::files::log_writer::LogLimits;
 use crate::files::secret_files::SecretFile;
@@ -146,15 +148,17 @@ impl ContainerExecutor {
         &self,
         assignment: Arc<Assignment>,
         key: Key,
-        secrets: Vec<SecretFile>,
+        mut secrets: Vec<SecretFile>,
         attachment: Option<Attachment>,
     ) -> Result<ProcessHandle, ExecutorError> {
         let owner = self
             .write_config(Arc::clone(&assignment), key, attachment)
             .await?;
+        let (mut command, bundle) = (self.run(&assignment, key), self.bundle(key.task));
+        self.add_network_volumes(&mut command, &bundle, &assignment.spec, &mut secrets)?;
+        let may_hang = !assignment.spec.container.network_volumes.is_empty();
         let secrets = self.unpack_archives(&assignment, secrets, owner).await?;
         let (dir, task) = (self.dir.clone(), Arc::clone(&assignment));
-        let (mut command, bundle) = (self.run(&assignment, key), self.bundle(key.task));
         let command = on_io_thread(&self.io_thread, move || {
             command.argv = super::subpaths::mounted(&dir, &bundle, &task, owner, command.argv)?;
             if overlay::is_overlay(&bundle) {
@@ -185,7 +189,21 @@ impl ContainerExecutor {
                 )));
             }
         };
-        match self.wait_until_started(key, process).await {
+        let starting = self.wait_until_started(key, process);
+        let started = if may_hang {
+            self.clock
+                .timeout(network_volumes::START_TIMEOUT, starting)
+                .await
+                .ok()
+        } else {
+            Some(starting.await)
+        };
+        let Some(started) = started else {
+            self.clear(key).await;
+            self.processes.wait(process).await;
+            return Err(network_volumes::timed_out());
+        };
+        match started {
             Ok(()) => Ok(handle(key, process)),
             Err(ended) => Err(self.failed(key, ended).await),
         }
@@ -245,6 +263,9 @@ impl ContainerExecutor {
         let text = read.ok().flatten().unwrap_or_default();
         let output = text.trim().lines().last().unwrap_or_default();
         let output: String = output.chars().take(OUTPUT_BYTES_MAX).collect();
+        if ended.code == Some(network_volumes::FAILED) {
+            return temporary_error(output);
+        }
         let program = self.runtime.program.display();
         let code = ended
             .code

@@ -337,7 +337,9 @@ async fn a_container_does_not_outlive_its_runtime() {
     worker.wait_for_output(1, "up").await;
     let (_, process) = parse_handle(&handle).unwrap();
     let processes = &worker.executor.processes;
-    processes.signal(process, processes::Signal::Kill).unwrap();
+    processes
+        .signal(process, rt::processes::Signal::Kill)
+        .unwrap();
     assert_eq!(worker.wait(1, &handle).await.signal, Some(9));
     assert_eq!(worker.executor.list_running().await.unwrap(), []);
 }

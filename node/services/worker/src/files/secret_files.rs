@@ -46,7 +46,7 @@ pub struct SecretFile {
     pub value: Plaintext,
 }
 
-/// Decrypts the secrets of a task: its files, then the parts of its archives.
+/// Decrypts the secrets of a task: its files, the parts of its archives, and its mount options.
 pub fn open(
     pair: &KeyPair,
     worker: WorkerId,
@@ -55,6 +55,7 @@ pub fn open(
     let mounts = assignment.spec.secrets.iter().cloned();
     mounts
         .chain(assignment.spec.archive_parts().map(SecretMount::new))
+        .chain(assignment.spec.mount_secrets().map(SecretMount::new))
         .map(|mount| open_one(pair, worker, assignment, &mount))
         .collect()
 }

@@ -254,8 +254,14 @@ impl Preparer {
                 executor.pull(image, opened).await?;
             }
             let Some(task) = task else { return Ok(()) };
-            secret_files::open(&pair, worker, &task)?;
-            executor.check_mounts(Arc::new(task)).await
+            let secrets = secret_files::open(&pair, worker, &task)?;
+            let task = Arc::new(task);
+            if !task.spec.container.network_volumes.is_empty() {
+                executor
+                    .check_network_volumes(Arc::clone(&task), secrets)
+                    .await?;
+            }
+            executor.check_mounts(task).await
         })
     }
 }

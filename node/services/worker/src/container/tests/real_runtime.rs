@@ -117,7 +117,9 @@ async fn real_checks_and_kills(worker: &TestWorker) {
         .await;
     let (_, process) = parse_handle(&orphan).unwrap();
     let processes = &worker.executor.processes;
-    processes.signal(process, processes::Signal::Kill).unwrap();
+    processes
+        .signal(process, rt::processes::Signal::Kill)
+        .unwrap();
     let ended = timeout(WAIT_TIMEOUT, worker.again().end_orphan(TaskId(4), 1)).await;
     ended.expect("an orphan can be ended");
     assert_eq!(worker.executor.list_running().await.unwrap(), []);
