@@ -202,7 +202,7 @@ impl Device {
             match self.session.unless_ended(reading).await? {
                 Ok(()) => range.start = end,
                 // Each replica may lack a different block.
-                Err(Error::Corrupt) if step > 1 => step = 1,
+                Err(Error::Corrupt) if end - range.start > 1 => step = 1,
                 Err(error) => return Err(error),
             }
         }

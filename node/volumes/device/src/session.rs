@@ -19,6 +19,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
+/// An I/O error can shut down a file system, and a repair or a replay of the log may be about to
+/// rewrite the block. So a read fails only after this many verdicts in a row, which take about 4 s.
+const CORRUPT_READS_MAX: u32 = 30;
+
 pub(crate) fn backoff() -> Backoff {
     Backoff::new(Duration::from_millis(10), Duration::from_millis(200))
 }
@@ -141,10 +145,10 @@ impl Session {
     }
 
     /// Queues `command` immediately. Returns its verdict, or none if the outcome is unknown.
-    pub(crate) fn propose<'a>(
-        &'a self,
+    pub(crate) fn propose(
+        &self,
         command: &Command,
-    ) -> impl Future<Output = Option<Verdict>> + Send + use<'a> {
+    ) -> impl Future<Output = Option<Verdict>> + Send + use<'_> {
         let committed = lock(&self.buffer).committed();
         let reply = self.link.call(proposal(command));
         async move {
@@ -177,18 +181,26 @@ impl Session {
             blocks: range.end - range.start,
         };
         let mut pauses = backoff();
+        let mut corrupt_reads = 0;
         loop {
             match self.link.call(Operation::Read(read)).await.into_read() {
                 Ok(output) if output.data.len() == read.blocks as usize * BLOCK_BYTES => {
                     return Ok(output);
                 }
-                Ok(_) | Err(ReadError::Corrupt) => return Err(Error::Corrupt),
+                Ok(_) | Err(ReadError::Corrupt) => {
+                    corrupt_reads += 1;
+                    // The caller reads the blocks of a larger range one by one.
+                    if read.blocks > 1 || corrupt_reads == CORRUPT_READS_MAX {
+                        return Err(Error::Corrupt);
+                    }
+                }
                 Err(ReadError::Fenced) => {
                     self.end(Error::Fenced);
                     return Err(Error::Fenced);
                 }
                 Err(error @ (ReadError::Behind | ReadError::Unavailable)) => {
                     tracing::debug!(group = %self.group, ?read, ?error, "retrying a read");
+                    corrupt_reads = 0;
                 }
             }
             self.clock.sleep(self.next_pause(&mut pauses)).await;
