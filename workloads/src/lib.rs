@@ -7,13 +7,14 @@
 //! workers and tasks: [`behaviour`] says what a task does, [`ledger`] records which processes ran,
 //! [`samples`] what managers report, [`service_measures`] and [`concurrency`] compute the numbers.
 //! [`calls`] has what users of services saw, and [`requests`] what reached their tasks.
-//! [`api`] generates requests for the whole HTTP API.
+//! [`api`] generates requests for the whole HTTP API. [`blocks`] checks replicated volumes.
 //! [`stacks`] generates Compose files. [`salt`] has the random streams of clients.
 //! The checkers are pure: no clock, no random numbers, no I/O. The same history always gives the
 //! same verdict with the same text.
 
 pub mod api;
 pub mod behaviour;
+pub mod blocks;
 pub mod calls;
 pub mod check;
 pub mod churn;
