@@ -93,6 +93,11 @@ impl Groups {
         self.track.join(GUARDS)
     }
 
+    pub(super) fn can_freeze(&self) -> bool {
+        let has = |file: &str| self.track.join(file).exists();
+        self.freezer.is_some() || has("cgroup.freeze") || has("freezer.state")
+    }
+
     /// Name of the group for a marker.
     pub(super) fn name(mark: &str) -> String {
         let (owner, rest) = split_mark(mark);

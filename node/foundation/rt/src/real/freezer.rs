@@ -7,6 +7,7 @@
 //! dies, and at the time limit if this program hangs.
 #![expect(
     clippy::disallowed_methods,
+    clippy::disallowed_types,
     reason = "a part of the production implementation, which uses the operating system directly"
 )]
 
@@ -87,7 +88,7 @@ impl Freeze {
     fn freeze_cgroups(&self) -> io::Result<bool> {
         let mut are_frozen = true;
         for freezer in &self.freezers {
-            freezer.set(freezer.version.freeze)?;
+            freezer.freeze()?;
             are_frozen &= freezer.is_frozen()?;
         }
         Ok(are_frozen)
@@ -165,7 +166,7 @@ impl Drop for Freeze {
         }
         let mut are_thawed = true;
         for freezer in &self.freezers {
-            are_thawed &= freezer.set(freezer.version.thaw).is_ok();
+            are_thawed &= freezer.thaw().is_ok();
         }
         // The guard must be gone before the next freeze, which it would end.
         match self.guard.take() {
@@ -181,10 +182,10 @@ impl Drop for Freeze {
 pub(super) fn thaw_all(groups: Option<&Groups>, prefix: String) -> io::Result<()> {
     let cgroups = cgroups(groups, &[prefix])?;
     let mut freezers = cgroups.iter().filter_map(Freezer::of);
-    freezers.try_for_each(|freezer| freezer.set(freezer.version.thaw))
+    freezers.try_for_each(|freezer| freezer.thaw())
 }
 
-fn cgroups(groups: Option<&Groups>, prefixes: &[String]) -> io::Result<Vec<Cgroup>> {
+pub(super) fn cgroups(groups: Option<&Groups>, prefixes: &[String]) -> io::Result<Vec<Cgroup>> {
     let mut found = Vec::new();
     if let Some(groups) = groups {
         for prefix in prefixes {
@@ -241,18 +242,41 @@ const VERSIONS: &[Version] = &[
 ];
 
 /// A cgroup that can be frozen. It disappears when its task ends, which is no error.
-struct Freezer {
-    dir: PathBuf,
+pub(super) struct Freezer {
+    pub(super) dir: PathBuf,
     version: &'static Version,
 }
 
 impl Freezer {
-    fn of(cgroup: &Cgroup) -> Option<Self> {
+    pub(super) fn of(cgroup: &Cgroup) -> Option<Self> {
         VERSIONS.iter().find_map(|version| {
             let mut dirs = cgroup.dirs().into_iter().map(PathBuf::from);
             let dir = dirs.find(|dir| dir.join(version.control).exists())?;
             Some(Freezer { dir, version })
         })
+    }
+
+    /// Does not wait until the processes have stopped.
+    pub(super) fn freeze(&self) -> io::Result<()> {
+        self.set(self.version.freeze)
+    }
+
+    /// Does nothing while a [`super::TaskFence`] holds the cgroup, by a shared lock.
+    pub(super) fn thaw(&self) -> io::Result<()> {
+        let dir = match fs::File::open(&self.dir) {
+            Ok(dir) => dir,
+            Err(error) => return unless_removed(&self.dir, &error),
+        };
+        if matches!(dir.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+            return Ok(());
+        }
+        let thawed = self.set(self.version.thaw);
+        dir.unlock().ok(); // Closing does it too, unless another thread has just forked.
+        thawed
+    }
+
+    pub(super) fn is_v1(&self) -> bool {
+        self.version.control == "freezer.state"
     }
 
     fn control(&self) -> PathBuf {

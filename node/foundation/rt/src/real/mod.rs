@@ -1,8 +1,8 @@
 //! The production implementation of the runtime interface: the operating system's clock, TCP,
 //! threads, entropy, logs and resource usage.
 //!
-//! Only `src-bin`, `bridge`, and tests against the operating system use this module; the simulator
-//! never does.
+//! Only `src-bin`, `bridge`, `kernel-device` and tests against the operating system use this
+//! module; the simulator never does.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -12,6 +12,7 @@
 mod cgroup;
 pub mod container_mark;
 mod dial;
+mod fence;
 mod freezer;
 mod keeper;
 mod proc;
@@ -25,6 +26,7 @@ use crate::journal::{Event, JournalSink};
 use crate::net::{BoxFuture, IpFilter, Listener, NetDriver, Stream};
 use crate::process::{ContainerRuntime, HostInfo, HostUsage, ResourceUsage, ThreadUsage, Usage};
 use crate::real::dial::{Resolver, connect_any};
+pub use crate::real::fence::TaskFence;
 pub use crate::real::keeper::{KEEP, keep};
 use crate::real::processes::OsProcesses;
 pub use crate::real::unix::unix_net;
