@@ -9,6 +9,7 @@
     disk       ext4 on a loop device, and its faults
     registry   an image registry, with images made from Debian's packages
     applications  WordPress and others, with clients that check their writes
+    databases  PostgreSQL, MariaDB and SQLite, with writers and integrity checks
     clients    raw HTTP, gRPC and Kafka clients
     measure    CPU time, memory, and result tables
 """

@@ -119,12 +119,7 @@ volumes: {uploads: {}, db: {}}
                    *(f"-dextension={name}" for name in extensions), "-S", "0.0.0.0:80", "-t", home]
         registry.push("library/wordpress:latest", php, site, ExposedPorts={"80/tcp": {}},
                       Cmd=["sh", "-c", f"trap exit TERM; PHP_CLI_SERVER_WORKERS=4 {' '.join(command)} & wait"])
-        layer = Layer().copy("/usr/sbin/mariadbd", "/usr/share/m*/english/errmsg.sys")
-        server = ("/usr/sbin/mariadbd --no-defaults --user=root --datadir=/var/lib/mysql --socket=/tmp/socket"
-                  " --skip-grant-tables --skip-name-resolve --innodb-log-file-size=8M")
-        start = f"[ -d /var/lib/mysql/blog ] || echo 'create database blog;' | {server} --bootstrap; exec {server}"
-        registry.push("library/mariadb:latest", layer, Cmd=["sh", "-c", start],
-                      ExposedPorts={"3306/tcp": {}}, Volumes={"/var/lib/mysql": {}})
+        registry.push_mariadb()
 
     def install(self):
         form = b"weblog_title=blog&user_name=ann&admin_email=ann@example.com"

@@ -3,10 +3,11 @@
 import contextlib
 import errno
 import fcntl
+import glob
 import os
 import struct
 
-from . import Failure, run
+from . import Failure, run, until
 
 EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH = 0x8004587D, 2
 
@@ -30,6 +31,20 @@ class Disk:
         """Also releases the loop device."""
         if os.path.ismount(self.path):
             run("umount", self.path)
+
+    def remount(self):
+        """After `cut_power`. A loop device on top can keep the dead file system alive for a moment."""
+        self.unmount()
+        until(f"{self.image} is released", lambda: not self.has_loop_device(), pause=0.05)
+        self.mount()
+
+    def has_loop_device(self):
+        # Not `losetup`, which would wait for the backing file of a stuck volume.
+        for path in glob.glob("/sys/block/loop*/loop/backing_file"):
+            with contextlib.suppress(OSError), open(path) as file:
+                if file.read().strip() == self.image:
+                    return True
+        return False
 
     def check_is_own(self):
         """Without the mount, a fault would shut down, fill or freeze the disk of the host."""

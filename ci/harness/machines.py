@@ -5,6 +5,7 @@ with its name below the working directory. Needs the sandbox and its LAN.
 """
 
 import contextlib
+import glob
 import json
 import os
 import re
@@ -35,6 +36,10 @@ class Machine:
 
     def boot(self, arguments=None):
         """Runs `seaworthy ARGUMENTS`, by default as after a reboot. Returns its output when it is ready."""
+        self.power_on(arguments)
+        return self.wait_until_ready()
+
+    def power_on(self, arguments=None):
         arguments = (arguments or self.subcommand).replace(" --systemd", "")
         self.subcommand = arguments.split()[0]
         self.host = Host(self.name, self.number)
@@ -48,9 +53,11 @@ class Machine:
         with open(self.home / "log", "w") as log:
             self.process = subprocess.Popen([*self.host.wrapper, *namespaces, "bash", "-c", script],
                                             stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def wait_until_ready(self):
         until(f"{self.name} is ready", lambda: READY in self.log() or not self.is_running(), 180)
         if READY not in self.log():
-            raise Failure(f"`{arguments}` failed on {self.name}:\n{self.log()}")
+            raise Failure(f"`{self.subcommand}` failed on {self.name}:\n{self.log()}")
         return self.log()
 
     def is_running(self):
@@ -58,12 +65,24 @@ class Machine:
 
     def power_off(self):
         """Kills all processes and closes no connection. A `Disk` also loses its unsynced writes."""
-        if not self.process:
-            return
-        cut_power(self)
-        if self.disk:
-            self.disk.unmount()
-            self.disk.mount()
+        if self.process:
+            power_off(self)
+
+    def pids(self, subcommand):
+        """The processes `seaworthy SUBCOMMAND`, such as `worker`, `run-storage` or `run-device`."""
+        found = []
+        # Not those of tasks: reading their arguments can block on a stuck volume.
+        for pid in descendants(self.process.pid):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                is_ours = Path(f"/proc/{pid}/comm").read_text().startswith("seaworthy")
+                if is_ours and Path(f"/proc/{pid}/cmdline").read_text().split("\0")[1:2] == [subcommand]:
+                    found.append(pid)
+        return found
+
+    def kill(self, subcommand, number=signal.SIGKILL):
+        """Signals those processes. There must be one."""
+        for pid in until(f"`{subcommand}` runs on {self.name}", lambda: self.pids(subcommand), 10):
+            os.kill(pid, number)
 
     def quit(self):
         """Asks the machine to stop with its tasks, so that the worker removes its cgroups."""
@@ -173,18 +192,51 @@ class Cluster:
             run("rm", "-rf", machine.home)
 
 
-def cut_power(machine):
-    """Ends the `host` and the `process` of a machine in namespaces. Its `disk` needs a remount."""
-    machine.host.unplug()
-    if machine.disk:
-        machine.disk.cut_power()
-    # The first process of a PID namespace is reaped only after all others are gone.
-    for pid in children(machine.process.pid) if machine.process.poll() is None else []:
-        with contextlib.suppress(ProcessLookupError):
+def power_off(*machines):
+    """As `Machine.power_off`, for several machines at the same moment."""
+    cut_power(*machines)
+    for machine in machines:
+        if machine.disk:
+            machine.disk.remount()
+
+
+def cut_power(*machines):
+    """Ends the `host` and the `process` of machines in namespaces. Their `disk` needs a remount."""
+    run("ip", "-batch", "-", stdin="".join(f"link set {machine.host.name} down\n" for machine in machines))
+    for machine in machines:
+        if machine.disk:
+            machine.disk.cut_power()
+    # The first process of a PID namespace is reaped only after all others are gone. The death of
+    # a device process aborts its volume, which frees those that wait for it.
+    for machine in machines:
+        for pid in children(machine.process.pid) if machine.process.poll() is None else []:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+    for machine in machines:
+        until(f"the processes of {machine.name} exit", lambda: has_exited(machine.process), 120, 0)
+        machine.host.remove()
+        machine.host = machine.process = None
+
+
+def has_exited(process):
+    """Thaws its remaining descendants: in a frozen cgroup v1, they ignore even SIGKILL."""
+    with contextlib.suppress(subprocess.TimeoutExpired):
+        process.wait(0.5)
+        return True
+    for pid in descendants(process.pid):
+        with contextlib.suppress(OSError):
             os.kill(pid, signal.SIGKILL)
-    machine.process.wait(120)
-    machine.host.remove()
-    machine.host = machine.process = None
+            Path("/sys/fs/cgroup/freezer/cgroup.procs").write_text(str(pid))
+    return False
+
+
+def descendants(pid):
+    found = []
+    for path in glob.glob(f"/proc/{pid}/task/*/children"):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            for child in map(int, Path(path).read_text().split()):
+                found += [child, *descendants(child)]
+    return found
 
 
 def children(pid):

@@ -31,7 +31,7 @@ fi
 if [ ! -s "$PGDATA/PG_VERSION" ]; then
   user=${POSTGRES_USER:-postgres}
   echo "${POSTGRES_PASSWORD:?}" > /tmp/password
-  initdb --no-sync --encoding UTF8 --username "$user" --pwfile /tmp/password
+  initdb --no-sync --encoding UTF8 --username "$user" --pwfile /tmp/password $POSTGRES_INITDB_ARGS
   echo 'host all all all scram-sha-256' >> "$PGDATA/pg_hba.conf"
   echo "listen_addresses = '*'" >> "$PGDATA/postgresql.conf"
   database=${POSTGRES_DB:-$user}
@@ -121,7 +121,7 @@ def push_postgres():
     home = max(glob.glob("/usr/lib/postgresql/*"), default="/usr/lib/postgresql/VERSION")
     layer = Layer().add("entrypoint", POSTGRES).dirs("var/run/postgresql")
     layer.copy(*(f"{home}/bin/{name}" for name in ["postgres", "initdb", "psql", "pg_isready"]))
-    layer.copy(f"{home}/bin/pg_dump")
+    layer.copy(f"{home}/bin/pg_dump", f"{home}/lib/amcheck.so")
     layer.copy(f"{home}/lib/plpgsql.so", f"{home}/lib/dict_snowball.so", "/usr/bin/setpriv")
     layer.copy(home.replace("lib", "share") + "/**", "/usr/share/zoneinfo/UTC")
     layer.dirs("var/lib/postgresql/data", uid=70, gid=70)
@@ -130,6 +130,16 @@ def push_postgres():
     config["Volumes"] = {"/var/lib/postgresql/data": {}}
     names = "library/postgres:17 library/postgres:alpine"
     push(names, layer, Entrypoint=["/entrypoint"], Cmd=["postgres"], **config)
+
+
+def push_mariadb():
+    """It has the database `blog`, and needs no password."""
+    layer = Layer().copy("/usr/sbin/mariadbd", "/usr/share/m*/english/errmsg.sys")
+    server = ("/usr/sbin/mariadbd --no-defaults --user=root --datadir=/var/lib/mysql --socket=/tmp/socket"
+              " --skip-grant-tables --skip-name-resolve --innodb-log-file-size=8M")
+    start = f"[ -d /var/lib/mysql/blog ] || echo 'create database blog;' | {server} --bootstrap; exec {server}"
+    push("library/mariadb:latest", layer, Cmd=["sh", "-c", start],
+         ExposedPorts={"3306/tcp": {}}, Volumes={"/var/lib/mysql": {}})
 
 
 def push_adminer():

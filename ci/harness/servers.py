@@ -113,6 +113,8 @@ class NamespaceServer(Server):
         for path in run tmp dev dev/shm; do mount --mkdir -t tmpfs -o mode=755 tmpfs $path; done
         chmod 1777 tmp dev/shm
         cp -a /dev/{null,zero,full,random,urandom,tty} dev
+        mknod dev/fuse c 10 229; mknod dev/loop-control c 10 237
+        for number in {0..63}; do mknod dev/loop$number b 7 $number; done
         mount --mkdir -t devpts -o newinstance,ptmxmode=0666 devpts dev/pts; ln -s pts/ptmx dev/ptmx
         while (($#)); do
             if [[ -d $1 ]]; then mkdir -p ".$2"; else rm -f ".$2"; touch ".$2"; fi
@@ -194,7 +196,8 @@ def is_cgroup_v2():
 class VirtualServer(Server):
     """Debian's own kernel, with only cgroups v2. It needs no KVM.
 
-    While it is busy, its clock counts instructions. So a slow host causes no timeouts in it.
+    While it is busy, its clock counts instructions. So a slow host causes no timeouts in it. In a
+    cluster it needs the `real_time` of the other machines instead.
     """
 
     AGENT = f"""modprobe --all virtio_net virtio_console virtio_rng
@@ -207,8 +210,9 @@ class VirtualServer(Server):
             echo "$? $(base64 -w0 /run/agent.out)" >&3
         done"""
 
-    def __init__(self, number, base):
+    def __init__(self, number, base, real_time=False):
         super().__init__(number, base)
+        self.real_time = real_time
         self.mask("systemd-udev-trigger.service")  # It is slow, and the agent loads the drivers.
         self.write("agent", self.AGENT)
         self.write("etc/systemd/system/agent.service",
@@ -229,7 +233,7 @@ class VirtualServer(Server):
             run("mkfs.ext4", "-q", "-d", self.root, image, "8G")
         port.unlink(missing_ok=True)
         command = f"""setpriv --pdeathsig=KILL qemu-system-x86_64 -accel tcg -cpu qemu64,+rdrand -m 2G
-            -icount shift=1 -nodefaults -display none -no-reboot -serial file:{self.name}.log -device virtio-rng-pci
+            -nodefaults -display none -no-reboot -serial file:{self.name}.log -device virtio-rng-pci
             -kernel {self.base}/vmlinuz -initrd {self.base}/initrd
             -drive file={image},format=raw,if=virtio,cache=unsafe
             -netdev tap,id=lan,ifname={self.name},script=no,downscript=no
@@ -237,7 +241,10 @@ class VirtualServer(Server):
             -chardev socket,id=agent,path={port},server=on
             -device virtio-serial -device virtserialport,chardev=agent,name=agent"""
         flags = "root=/dev/vda rw console=ttyS0 quiet mitigations=off net.ifnames=0 panic=-1"
-        flags += " tsc_early_khz=1000000 no_timer_check cryptomgr.notests"  # These skip busy loops.
+        flags += " no_timer_check cryptomgr.notests"  # These skip busy loops.
+        if not self.real_time:
+            command += " -icount shift=1"
+            flags += " tsc_early_khz=1000000"
         self.process = subprocess.Popen([*command.split(), "-append", flags], stdin=subprocess.DEVNULL)
         with socket.socket(socket.AF_UNIX) as connection:
             until("qemu starts", lambda: connection.connect_ex(str(port)) == 0)

@@ -1,0 +1,170 @@
+"""PostgreSQL, MariaDB and SQLite under writers that remember each acknowledged commit.
+
+A transaction inserts a row, and increments a counter in place. So a lost commit, a wrong value and
+half a transaction all show. Each database runs its own integrity check, too.
+"""
+
+import contextlib
+import hashlib
+import itertools
+import os
+import select
+import subprocess
+import threading
+import time
+
+from . import Failure, registry
+from .registry import Layer
+
+TOOLS = {"psql": "postgresql", "mariadb": "mariadb-server", "sqlite3": "sqlite3"}
+COMPOSE = """
+name: db
+services:
+  postgres:
+    image: postgres:17
+    command: postgres -c shared_buffers=16MB -c checkpoint_timeout=30s -c max_wal_size=64MB
+    environment: {POSTGRES_PASSWORD: secret, POSTGRES_INITDB_ARGS: --data-checksums}
+    ports: ["5432:5432"]
+    volumes: ["postgres:/var/lib/postgresql/data"]
+  mariadb:
+    image: mariadb
+    ports: ["3306:3306"]
+    volumes: ["mariadb:/var/lib/mysql"]
+  sqlite:
+    image: sqlite
+    ports: ["7001:7001", "7002:7002"]
+    volumes: ["sqlite:/data"]
+volumes: {postgres: {}, mariadb: {}, sqlite: {}}
+"""
+SQLITE = """trap exit TERM
+for port in 7001 7002; do nc -ll -p $port -e sh -c "exec sqlite3 -batch -bail /data/$port.db 2>&1" & done; wait"""
+COUNTERS = 16
+
+
+class Unavailable(Failure):
+    """A statement has failed, or its outcome is unknown."""
+
+
+class DataLoss(Failure):
+    """A database has responded, and its contents are wrong."""
+
+
+def push_images():
+    registry.push_postgres()
+    registry.push_mariadb()
+    registry.push("library/sqlite:latest", Layer().copy("/usr/bin/sqlite3"), Cmd=["sh", "-c", SQLITE])
+
+
+def create_all(address):
+    """`address` returns that of a running machine."""
+    postgres = ("create extension if not exists amcheck; select bt_index_check('commits_pkey', true);"
+                "select bt_index_check('commits_value', true); select * from verify_heapam('commits');"
+                "select * from verify_heapam('counters');")
+    sqlite = "pragma busy_timeout = 20000; pragma synchronous = extra; pragma journal_mode ="
+    return [
+        Database("PostgreSQL", address, "psql -qAtX -v ON_ERROR_STOP=1 postgresql://postgres:secret@{}", postgres, ""),
+        Database("MariaDB", address, "mariadb --no-defaults -BNn --skip-reconnect -h {} blog",
+                 "check table commits, counters extended;", "blog.commits check status OK blog.counters check status OK"),
+        Database("SQLite with WAL", address, "busybox nc {} 7001", "pragma integrity_check;", "ok", f"{sqlite} wal;"),
+        Database("SQLite with a journal", address, "busybox nc {} 7002", "pragma integrity_check;", "ok", f"{sqlite} delete;"),
+    ]
+
+
+def value_of(number):
+    return hashlib.sha256(b"%d" % number).hexdigest()
+
+
+class Database:
+    """`client` is a shell for SQL that exits at the first error. `check` must print `intact`."""
+
+    def __init__(self, name, address, client, check, intact, settings=""):
+        self.name, self.address, self.client, self.settings = name, address, client, settings
+        self.check, self.intact = check, intact
+        self.numbers, self.acknowledged, self.errors = itertools.count(1), [], []
+        # Rows that were read must stay, even if their commit had no response.
+        self.seen = set()
+
+    def install(self):
+        """Can be repeated."""
+        counters = ", ".join(f"({number}, 0)" for number in range(COUNTERS))
+        with self.connect(120) as query:
+            query("create table if not exists commits (id integer primary key, value varchar(64));"
+                  "create index if not exists commits_value on commits (value);"
+                  "create table if not exists counters (id integer primary key, total integer);"
+                  f"delete from counters; insert into counters values {counters};")
+
+    @contextlib.contextmanager
+    def writing(self, timeout=5):
+        stop = threading.Event()
+        thread = threading.Thread(target=self.write, args=[stop, timeout])
+        thread.start()
+        try:
+            yield
+        finally:
+            stop.set()
+            thread.join()
+
+    def write(self, stop, timeout):
+        while not stop.wait(0.3):
+            try:
+                with self.connect(timeout) as query:
+                    while not stop.wait(0.005):
+                        number = next(self.numbers)
+                        query(f"begin; insert into commits values ({number}, '{value_of(number)}');"
+                              f"update counters set total = total + 1 where id = {number % COUNTERS}; commit;")
+                        self.acknowledged.append(number)
+            except Unavailable as error:
+                self.errors.append(error)
+
+    def verify(self, seconds):
+        """Waits until the database responds. Raises `DataLoss`, or else its last error."""
+        end = time.monotonic() + seconds
+        while True:
+            try:
+                return self.verify_once(seconds)
+            except Unavailable:
+                if time.monotonic() > end:
+                    raise
+                time.sleep(0.5)
+
+    def verify_once(self, seconds):
+        expected = self.seen | set(self.acknowledged)
+        with self.connect(seconds / 4) as query:
+            words = query("select id, value from commits;")
+            balance = query("select (select count(*) from commits) - (select sum(total) from counters);")
+            integrity = " ".join(query(self.check))
+        rows = dict(zip(map(int, words[::2]), words[1::2]))
+        if lost := sorted(expected - rows.keys()):
+            raise DataLoss(f"{self.name} has lost {len(lost)} of {len(expected)} commits: {lost[:10]}")
+        if wrong := [number for number, value in rows.items() if value != value_of(number)]:
+            raise DataLoss(f"{self.name} has wrong values in the rows {wrong[:10]}")
+        if balance != ["0"]:
+            raise DataLoss(f"{self.name} has partial transactions: the counters are off by {balance}")
+        if integrity != self.intact:
+            raise DataLoss(f"{self.name} fails its integrity check: {integrity}")
+        self.seen = set(rows)
+
+    @contextlib.contextmanager
+    def connect(self, timeout):
+        """Yields a function that runs statements, and returns the words of their output."""
+
+        def query(statements):
+            output, end = bytearray(), b"end-of-output\n"
+            with contextlib.suppress(BrokenPipeError):
+                client.stdin.write(f"{statements} select 'end-of-output';\n".encode())
+            while not output.endswith(end):
+                is_ready = select.select([client.stdout], [], [], timeout)[0]
+                if not is_ready or not (chunk := os.read(client.stdout.fileno(), 1 << 20)):
+                    message = f"{self.name}: {output[-500:].decode(errors='replace').strip() or 'no response'}"
+                    raise Unavailable(message)
+                output += chunk
+            return output.removesuffix(end).decode(errors="replace").replace("|", " ").split()
+
+        with subprocess.Popen(self.client.format(self.address()).split(), bufsize=0, stdin=subprocess.PIPE,
+                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+                              env=os.environ | {"PGOPTIONS": "-c client_min_messages=warning", "LC_ALL": "C"}) as client:
+            try:
+                query(self.settings)
+                yield query
+            finally:
+                client.kill()
