@@ -61,7 +61,7 @@ use replica::message::SnapshotFile;
 use rt::clock::Sleep;
 use rt::net::{BoxFuture, Listener};
 use rt::{Env, Event, Instant, TaskGroup};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -334,6 +334,13 @@ impl Transport {
         let mut all = self.shared.address_book.releases();
         all.insert(me, Release::own(self.shared.knobs.feature_level_max));
         all
+    }
+
+    /// The current peers that this node is connected to.
+    pub fn connected(&self) -> BTreeSet<NodeId> {
+        let connected = self.shared.address_book.releases().into_keys();
+        let peers = self.shared.peers();
+        connected.filter(|id| peers.contains_key(id)).collect()
     }
 
     /// Why peers cannot be connected to although they are reached, such as a certificate that is

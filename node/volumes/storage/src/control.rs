@@ -1,0 +1,138 @@
+//! Both ends of the worker's connection to its storage process.
+//!
+//! A frame is a length of four bytes, big-endian, and JSON. A stream carries one request at a
+//! time. A caller that gives up a request must drop the stream.
+
+use crate::context::Context;
+use base::error::{Code, Error};
+use cluster_types::storage::{DesiredState, StorageReport};
+use rt::Stream;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// The longest wait of [`changed`].
+pub const CHANGE_WAIT: Duration = Duration::from_secs(5);
+const FRAME_BYTES_MAX: usize = 16 << 20;
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Request {
+    Sync {
+        desired: Option<DesiredState>,
+        allows_plaintext: bool,
+    },
+    Changed,
+    Stop,
+}
+
+/// Passes on the desired state, if there is one, and with it whether peers may do without TLS.
+/// Returns the current report, which does not reflect that state yet.
+pub async fn sync(
+    stream: &mut Stream,
+    desired: Option<&DesiredState>,
+    allows_plaintext: bool,
+) -> Result<StorageReport, Error> {
+    let request = Request::Sync {
+        desired: desired.cloned(),
+        allows_plaintext,
+    };
+    call(stream, &request).await
+}
+
+/// Returns the report when it differs from the last one on this stream in more than progress, or
+/// after [`CHANGE_WAIT`].
+pub async fn changed(stream: &mut Stream) -> Result<StorageReport, Error> {
+    call(stream, &Request::Changed).await
+}
+
+/// Begins a graceful stop.
+pub async fn stop(stream: &mut Stream) -> Result<(), Error> {
+    call(stream, &Request::Stop).await
+}
+
+pub(crate) async fn call<T: DeserializeOwned>(
+    stream: &mut Stream,
+    request: &Request,
+) -> Result<T, Error> {
+    let lost = |error: io::Error| {
+        let message = format!("no response from the storage process: {error}");
+        Error::new(Code::Unreachable, message)
+    };
+    write_frame(stream, request).await.map_err(lost)?;
+    read_frame::<Result<T, Error>>(stream).await.map_err(lost)?
+}
+
+pub(crate) async fn serve(context: Arc<Context>, mut stream: Stream) {
+    if let Err(error) = handle(&context, &mut stream).await {
+        tracing::debug!(%error, "a connection of the worker has ended");
+    }
+}
+
+async fn handle(context: &Arc<Context>, stream: &mut Stream) -> io::Result<()> {
+    let mut last = StorageReport::default();
+    loop {
+        match read_frame::<Request>(stream).await? {
+            Request::Sync {
+                desired,
+                allows_plaintext,
+            } => {
+                let new = desired.map(|desired| (desired, allows_plaintext));
+                let has_changed = new.is_some() && *context.received.borrow() != new;
+                if has_changed {
+                    context.received.send_replace(new);
+                }
+                last = report(context).await;
+                respond(stream, Ok(&last)).await?;
+            }
+            Request::Changed => {
+                let due = until_due(context, &last);
+                context.env.clock.timeout(CHANGE_WAIT, due).await.ok();
+                last = report(context).await;
+                respond(stream, Ok(&last)).await?;
+            }
+            Request::Stop => {
+                context.stop();
+                respond(stream, Ok(())).await?;
+            }
+        }
+    }
+}
+
+async fn report(context: &Context) -> StorageReport {
+    let mut has_started = context.has_started.subscribe();
+    has_started.wait_for(|has_started| *has_started).await.ok();
+    context.report.borrow().clone()
+}
+
+async fn until_due(context: &Context, last: &StorageReport) {
+    let mut reports = context.report.subscribe();
+    let is_due = |report: &StorageReport| report.due_after(last) == Some(Duration::ZERO);
+    reports.wait_for(is_due).await.ok();
+}
+
+async fn respond<T: Serialize>(stream: &mut Stream, result: Result<T, Error>) -> io::Result<()> {
+    write_frame(stream, &result).await
+}
+
+async fn write_frame<T: Serialize>(stream: &mut Stream, message: &T) -> io::Result<()> {
+    let json = serde_json::to_vec(message)?;
+    let len = u32::try_from(json.len()).map_err(io::Error::other)?;
+    stream
+        .write_all(&[&len.to_be_bytes()[..], &json[..]].concat())
+        .await?;
+    stream.flush().await
+}
+
+async fn read_frame<T: DeserializeOwned>(stream: &mut Stream) -> io::Result<T> {
+    let len = stream.read_u32().await? as usize;
+    if len > FRAME_BYTES_MAX {
+        return Err(io::Error::other("the frame is too long"));
+    }
+    let mut json = vec![0; len];
+    stream.read_exact(&mut json).await?;
+    Ok(serde_json::from_slice(&json)?)
+}

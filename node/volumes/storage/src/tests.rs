@@ -1,0 +1,331 @@
+//! Storage processes and devices in one process, with real sockets and files. The test plays the
+//! managers.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "tests with a real runtime and real files"
+)]
+
+use crate::{Setup, control, run};
+use base::knobs::{Knobs, Profile};
+use base::types::{GroupId, Incarnation, NodeId, WorkerId};
+use cluster_types::storage::{DesiredState, Group, Peer, ReplicaState, StorageReport};
+use device::{Device, Limits};
+use rt::{Env, Stream};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+const GROUP: GroupId = GroupId(7);
+const SIZE_BYTES: u64 = 64 << 20;
+const CHUNK_BYTES: usize = 32 << 10;
+const CHUNKS: u64 = 16;
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+struct Node {
+    control: Stream,
+    devices: String,
+    ended: oneshot::Receiver<Result<(), String>>,
+}
+
+struct Cluster {
+    env: Env,
+    dir: tempfile::TempDir,
+    nodes: BTreeMap<u64, Node>,
+    peers: BTreeMap<u64, Peer>,
+    group: Group,
+    /// Pairs of nodes that get wrong addresses of each other.
+    cut: BTreeSet<(u64, u64)>,
+    discarding: BTreeSet<u64>,
+}
+
+impl Cluster {
+    async fn new() -> Self {
+        let mut cluster = Cluster {
+            env: rt::real::env("test").unwrap(),
+            dir: tempfile::tempdir().unwrap(),
+            nodes: BTreeMap::new(),
+            peers: BTreeMap::new(),
+            group: Group {
+                id: GROUP,
+                size_bytes: SIZE_BYTES,
+                ..Group::default()
+            },
+            cut: BTreeSet::new(),
+            discarding: BTreeSet::new(),
+        };
+        for number in 1..=3 {
+            cluster.start(number).await;
+        }
+        cluster.group.founders = cluster.peers.values().map(|peer| peer.node).collect();
+        cluster.place(&[1, 2, 3]).await;
+        cluster.group.founders.clear();
+        cluster
+    }
+
+    fn dir_of(&self, number: u64) -> PathBuf {
+        self.dir.path().join(number.to_string())
+    }
+
+    /// A node has new addresses at each start.
+    async fn spawn(&self, number: u64) -> Node {
+        let env = rt::real::env(&format!("w{number}")).unwrap();
+        let setup = Setup {
+            knobs: Knobs {
+                segment_bytes: 256 << 10,
+                snapshot_log_bytes: 1 << 20,
+                stream_unsaved_bytes: 256 << 10,
+                disk_low_bytes: 2 << 20,
+                snapshot_timeout: Duration::from_secs(2),
+                reconnect_max: Duration::from_millis(100),
+                ..Knobs::default()
+            },
+            profile: Profile::Lan,
+            name: format!("w{number}"),
+            dir: self.dir_of(number),
+            credentials_dir: self.dir.path().to_owned(),
+            peers: env.net.listen("127.0.0.1:0").await.unwrap(),
+            devices: env.net.listen("127.0.0.1:0").await.unwrap(),
+            control: env.net.listen("127.0.0.1:0").await.unwrap(),
+            env,
+        };
+        let control = self
+            .env
+            .net
+            .connect(&setup.control.local_address())
+            .await
+            .unwrap();
+        let (devices, (end, ended)) = (setup.devices.local_address(), oneshot::channel());
+        self.env.tasks().detach(async move {
+            drop(end.send(run(setup, std::future::pending()).await));
+        });
+        Node {
+            control,
+            devices,
+            ended,
+        }
+    }
+
+    async fn start(&mut self, number: u64) {
+        let mut node = self.spawn(number).await;
+        let report = control::sync(&mut node.control, None, true).await.unwrap();
+        let peer = Peer {
+            node: NodeId(report.incarnation.0),
+            worker: WorkerId(number),
+            address: report.address,
+        };
+        self.peers.insert(number, peer);
+        self.nodes.insert(number, node);
+    }
+
+    async fn stop(&mut self, number: u64) {
+        let mut node = self.nodes.remove(&number).unwrap();
+        control::stop(&mut node.control).await.unwrap();
+        node.ended.await.unwrap().unwrap();
+    }
+
+    async fn sync(&mut self, number: u64) -> StorageReport {
+        let me = self.peers[&number].node;
+        let mut desired = DesiredState {
+            identity: Some((me, Incarnation(me.0))),
+            peers: self.peers.values().cloned().collect(),
+            groups: vec![self.group.clone()],
+            ..DesiredState::default()
+        };
+        for peer in &mut desired.peers {
+            if self.cut.contains(&(number, peer.worker.0)) {
+                peer.address = "127.0.0.1:1".to_owned();
+            }
+        }
+        if self.discarding.contains(&number) {
+            desired.discard.insert(GROUP);
+        }
+        let stream = &mut self.nodes.get_mut(&number).unwrap().control;
+        let report = control::sync(stream, Some(&desired), true).await.unwrap();
+        if let Some(own) = report.replicas.first()
+            && own.is_leader
+            && (own.term, own.applied) >= (self.group.voters_at.1, self.group.voters_at.0)
+        {
+            self.group.voters.clone_from(&own.voters);
+            self.group.voters_at = (own.applied, own.term);
+        }
+        report
+    }
+
+    /// Exchanges desired states and reports until the reports of `numbers` are as expected.
+    async fn until(&mut self, numbers: &[u64], is_expected: impl Fn(&StorageReport) -> bool) {
+        let deadline = self.env.clock.now().plus(TIMEOUT);
+        let running: Vec<u64> = self.nodes.keys().copied().collect();
+        loop {
+            let mut reports = BTreeMap::new();
+            for number in &running {
+                reports.insert(*number, self.sync(*number).await);
+            }
+            if numbers.iter().all(|number| is_expected(&reports[number])) {
+                return;
+            }
+            assert!(self.env.clock.now() < deadline, "{reports:#?}");
+            self.env.clock.sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    /// Returns when exactly these nodes vote, and all are current.
+    async fn place(&mut self, numbers: &[u64]) {
+        let wanted: BTreeSet<NodeId> = numbers
+            .iter()
+            .map(|number| self.peers[number].node)
+            .collect();
+        self.group.replicas.clone_from(&wanted);
+        self.group.allowed.extend(&wanted);
+        self.group.version += 1;
+        self.until(numbers, |report| {
+            let own = report.replicas.first();
+            own.is_some_and(|own| own.state == ReplicaState::Current && own.voters == wanted)
+        })
+        .await;
+    }
+
+    async fn attach(&self, number: u64, generation: u64) -> Device {
+        let config = device::Config {
+            net: self.env.net.clone(),
+            address: self.nodes[&number].devices.clone(),
+            group: GROUP,
+            generation,
+            size_bytes: SIZE_BYTES,
+            limits: Limits {
+                lease: Duration::from_secs(1),
+                ..Limits::default()
+            },
+        };
+        self.in_time(Device::attach(&self.env, config))
+            .await
+            .unwrap()
+    }
+
+    /// Writes more than the log keeps for a replica that is down.
+    async fn write(&self, device: &Device, byte: u8) {
+        for chunk in 0..CHUNKS {
+            let data = vec![byte + chunk as u8; CHUNK_BYTES];
+            device.write(chunk << 20, data.into()).await.unwrap();
+            self.in_time(device.flush()).await.unwrap();
+        }
+    }
+
+    async fn check(&self, device: &Device, byte: u8) {
+        for chunk in 0..CHUNKS {
+            let data = self
+                .in_time(device.read(chunk << 20, CHUNK_BYTES))
+                .await
+                .unwrap();
+            assert!(
+                data == vec![byte + chunk as u8; CHUNK_BYTES],
+                "chunk {chunk}"
+            );
+        }
+    }
+
+    async fn in_time<T>(&self, work: impl Future<Output = T>) -> T {
+        self.env.clock.timeout(TIMEOUT, work).await.unwrap()
+    }
+}
+
+#[tokio::test]
+async fn a_successor_reads_all_flushed_writes_and_fences_the_old_writer() {
+    let mut cluster = Cluster::new().await;
+    let first = cluster.attach(1, 1).await;
+    cluster.write(&first, 10).await;
+    cluster
+        .until(&[1], |report| report.replicas[0].is_leader)
+        .await;
+    cluster.stop(1).await;
+    let second = cluster.attach(2, 2).await;
+    cluster.check(&second, 10).await;
+    cluster.write(&second, 50).await;
+
+    let third = cluster.attach(3, 3).await;
+    let late = async {
+        second.write(0, vec![1; CHUNK_BYTES].into()).await?;
+        second.flush().await
+    };
+    assert_eq!(cluster.in_time(late).await, Err(device::Error::Fenced));
+    cluster.check(&third, 50).await;
+}
+
+#[tokio::test]
+async fn a_replica_that_returns_at_another_address_catches_up_and_can_be_promoted() {
+    let mut cluster = Cluster::new().await;
+    let device = cluster.attach(1, 1).await;
+    cluster.write(&device, 10).await;
+    cluster.stop(3).await;
+    cluster.write(&device, 50).await;
+    cluster.write(&device, 90).await;
+    cluster.start(3).await;
+    cluster.place(&[1, 2, 3]).await;
+
+    cluster.stop(1).await;
+    cluster.stop(2).await;
+    cluster.group.promotion = Some(1);
+    cluster.place(&[3]).await;
+    cluster
+        .until(&[3], |report| report.replicas[0].promotion == Some(1))
+        .await;
+    cluster.check(&cluster.attach(3, 2).await, 90).await;
+}
+
+#[tokio::test]
+async fn a_node_that_has_lost_its_log_is_rebuilt_as_a_new_member() {
+    let mut cluster = Cluster::new().await;
+    let device = cluster.attach(1, 1).await;
+    cluster.stop(3).await;
+    cluster.write(&device, 10).await;
+    let before = cluster.peers[&3].node;
+    std::fs::remove_dir_all(cluster.dir_of(3).join("groups/log")).unwrap();
+    let failed = cluster.spawn(3).await;
+    assert!(cluster.in_time(failed.ended).await.unwrap().is_err());
+    cluster.start(3).await;
+    assert_ne!(cluster.peers[&3].node, before);
+    cluster.place(&[1, 2, 3]).await;
+    cluster.stop(1).await;
+    cluster.check(&cluster.attach(3, 2).await, 10).await;
+}
+
+#[tokio::test]
+async fn a_replica_moves_away_from_its_writer_and_back() {
+    let mut cluster = Cluster::new().await;
+    let device = cluster.attach(1, 1).await;
+    cluster.write(&device, 10).await;
+    cluster.start(4).await;
+    cluster.place(&[2, 3, 4]).await;
+    cluster.write(&device, 50).await;
+    cluster.check(&device, 50).await;
+    cluster.discarding.insert(1);
+    cluster
+        .until(&[1], |report| report.discarded.contains(&GROUP))
+        .await;
+    assert!(!cluster.dir_of(1).join("groups/7").exists());
+    cluster.discarding.clear();
+    cluster.place(&[1, 2, 3]).await;
+    cluster.check(&device, 50).await;
+}
+
+#[tokio::test]
+async fn a_writer_without_a_link_to_the_leader_takes_over() {
+    let mut cluster = Cluster::new().await;
+    cluster.stop(1).await;
+    let first = cluster.attach(2, 1).await;
+    cluster
+        .until(&[2], |report| report.replicas[0].is_leader)
+        .await;
+    cluster.write(&first, 10).await;
+    cluster.in_time(first.detach()).await.unwrap();
+    cluster.cut = [(1, 2), (2, 1)].into();
+    cluster.start(1).await;
+    cluster.until(&[], |_| true).await;
+    let second = cluster.attach(1, 2).await;
+    cluster.check(&second, 10).await;
+    cluster.write(&second, 50).await;
+    cluster
+        .until(&[1], |report| report.replicas[0].is_leader)
+        .await;
+    cluster.check(&second, 50).await;
+}
