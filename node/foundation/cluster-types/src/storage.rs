@@ -3,7 +3,7 @@
 //! Each replicated volume is a Raft group of storage processes. Managers choose the members and
 //! the writer. The worker passes [`DesiredState`] down and [`StorageReport`] up.
 
-use base::types::{GroupId, Incarnation, Index, NodeId, WorkerId};
+use base::types::{GroupId, Incarnation, Index, NodeId, Term, WorkerId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -22,6 +22,8 @@ pub struct DesiredState {
     /// The id of this process, and the directory for which it is valid. Without it, or with another
     /// directory, the process ignores the rest and only reports.
     pub identity: Option<(NodeId, Incarnation)>,
+    /// Set by the worker: whether peers may connect without TLS.
+    pub allows_plaintext: bool,
     /// All storage processes of the cluster, including this one.
     pub peers: Vec<Peer>,
     /// The groups of which this process has or must get a replica. A replica that is not listed
@@ -37,6 +39,7 @@ pub struct Peer {
     pub node: NodeId,
     /// The worker whose certificate it presents.
     pub worker: WorkerId,
+    pub name: String,
     pub address: String,
 }
 
@@ -53,10 +56,16 @@ pub struct Group {
     pub replicas: BTreeSet<NodeId>,
     /// Changes with `replicas`.
     pub version: u64,
+    /// As last reported. A leader with other voters has outdated orders, and changes no members.
+    pub voters: BTreeSet<NodeId>,
+    /// If this node has deleted an earlier replica: a position at which it was no member
+    /// (`docs/internals/decisions/returning-replicas.md`).
+    pub removed_before: Option<(Index, Term)>,
     /// The nodes that may send to the group: `replicas`, members that are leaving, and the writer.
     pub allowed: BTreeSet<NodeId>,
     pub writer: Option<NodeId>,
-    /// An order to make this replica the only voter. Each id is carried out once.
+    /// An order to make this replica the only voter. It is carried out once. The number is
+    /// greater than all reported terms.
     pub promotion: Option<u64>,
 }
 
@@ -67,7 +76,7 @@ pub struct StorageReport {
     pub number: u64,
     /// Set by the worker: why the process does not run. The fields below are then ignored.
     pub error: Option<String>,
-    /// Of the storage directory.
+    /// Of the storage directory. Its number is also the id of the node.
     pub incarnation: Incarnation,
     /// Where peers connect, `host:port`.
     pub address: String,
@@ -88,8 +97,9 @@ pub struct ReplicaReport {
     pub version: u64,
     /// The last [`Group::promotion`] that is durably complete.
     pub promotion: Option<u64>,
-    /// Whether it leads, and has applied an entry of its own term.
+    /// Whether it is the confirmed leader. Managers take the members only from such reports.
     pub is_leader: bool,
+    pub term: Term,
     /// The members as of `applied`.
     pub voters: BTreeSet<NodeId>,
     pub learners: BTreeSet<NodeId>,
