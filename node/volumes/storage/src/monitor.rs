@@ -165,7 +165,8 @@ impl Monitor {
         if context.is_disk_full.load(Ordering::Relaxed) {
             return ReplicaState::DiskFull;
         }
-        if image.resync.is_some() || !raft.has_state || raft.voters.is_empty() {
+        let is_partial = !image.is_exact && image.applied.0 > 0;
+        if is_partial || image.resync.is_some() || !raft.has_state || raft.voters.is_empty() {
             return ReplicaState::Rebuilding;
         }
         let is_current = if !image.is_exact {
