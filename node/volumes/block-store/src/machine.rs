@@ -1,0 +1,395 @@
+//! The state machine of a volume's Raft group.
+//!
+//! Writes are durable in the log, so they are not synced when they are applied. A checkpoint syncs
+//! blocks and checksums, then replaces the state. After a restart the log repeats what followed.
+
+use crate::Error;
+use crate::checkpoint::{self, Frozen, State};
+use crate::extents::Table;
+use crate::image::bytes_of;
+use crate::resync::Progress;
+use crate::volume::{DIR, Volume};
+use base::files::sync_dir;
+use base::types::{ClusterId, GroupId, Index, Revision, Term};
+use block::protocol::READ_BLOCKS_MAX;
+use block::{Command, Header, LeaseTimer, Read, ReadError, ReadOutput, Verdict};
+use bytes::Bytes;
+use replica::state_machine::{
+    Applied, AppliedEntry, Committed, NotLoaded, Position, SnapshotTarget, StateMachine,
+};
+use rt::Clock;
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::path::{Path, PathBuf};
+use store::snapshot::{self, SnapshotInfo};
+use tokio::sync::watch;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// What an entry counts towards the next checkpoint, besides its data.
+const ENTRY_BYTES: usize = 1 << 10;
+
+/// A checkpoint writes about 25 bytes for each extent. It waits for at least this many bytes of log
+/// for each, so that it stays a small part of all writes.
+const LOG_BYTES_PER_EXTENT: usize = 128;
+
+pub struct Setup {
+    pub cluster: ClusterId,
+    pub group: GroupId,
+    pub group_dir: PathBuf,
+    /// The position of a new group.
+    pub first: Position,
+    /// Only for leases, which are not part of the replicated state.
+    pub clock: Clock,
+    /// Bytes of log between two checkpoints.
+    pub checkpoint_bytes: usize,
+}
+
+/// What tasks may know of a replica without waiting for its disk.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Status {
+    /// Zero before the first entry or snapshot.
+    pub applied: Index,
+    /// The applied index at the last checkpoint.
+    pub saved: Index,
+    /// All writes up to this entry survive a crash without the log. Raft may get no later snapshot.
+    pub covered: Index,
+    pub header: Header,
+    /// Whether the image is the volume at the applied index.
+    pub is_exact: bool,
+    pub used_bytes: u64,
+    /// Found and not yet repaired.
+    pub corrupt_blocks: u64,
+    /// Since the replica was opened.
+    pub repaired_blocks: u64,
+    pub resync: Option<Progress>,
+    /// See [`Error::SyncFailed`].
+    pub failure: Option<String>,
+}
+
+pub struct Machine {
+    setup: Setup,
+    /// None before it is loaded, and after a failed sync.
+    volume: Option<Volume>,
+    pub(crate) state: State,
+    lease: LeaseTimer,
+    pub(crate) unsaved_bytes: usize,
+    pub(crate) status: Status,
+    published: watch::Sender<Status>,
+}
+
+impl Machine {
+    /// Does not touch the disk. A machine is opened only once.
+    pub fn new(setup: Setup) -> Self {
+        Machine {
+            volume: None,
+            state: State {
+                conf: setup.first.1.clone(),
+                ..State::default()
+            },
+            setup,
+            lease: LeaseTimer::default(),
+            unsaved_bytes: 0,
+            status: Status::default(),
+            published: watch::channel(Status::default()).0,
+        }
+    }
+
+    pub fn subscribe(&self) -> watch::Receiver<Status> {
+        self.published.subscribe()
+    }
+
+    pub fn read(&mut self, read: &Read) -> Result<ReadOutput, ReadError> {
+        if !self.is_exact() || read.blocks > READ_BLOCKS_MAX {
+            return Err(ReadError::Unavailable);
+        }
+        self.state.header.check_read(read)?;
+        let volume = self.volume().map_err(|_| ReadError::Unavailable)?;
+        let data = volume.read(&read.range());
+        if data.is_err() {
+            self.publish();
+        }
+        let lease_wait = self.lease.wait(self.setup.clock.now());
+        Ok(ReadOutput::new(data?, lease_wait))
+    }
+
+    /// Makes everything durable.
+    pub fn checkpoint(&mut self) -> Result<(), Error> {
+        let (dir, group, state) = (self.dir(), self.setup.group, self.state.clone());
+        let volume = self.volume()?;
+        let result = (volume.sync())
+            .and_then(|()| checkpoint::save(&dir, group, &state, &volume.extents.table));
+        tracing::debug!(%group, index = state.index, ?result, "checkpoint");
+        match &result {
+            Ok(()) => {
+                volume.extents.on_checkpoint();
+                self.on_saved();
+            }
+            Err(Error::SyncFailed(reason)) => {
+                self.volume = None;
+                self.status.failure = Some(format!("{}: {reason}", dir.display()));
+            }
+            Err(Error::Retry(_)) => {}
+        }
+        self.publish();
+        result
+    }
+
+    pub(crate) fn is_checkpoint_due(&self) -> bool {
+        let extents = self.table().map_or(0, |table| table.extents.len());
+        self.unsaved_bytes >= (self.setup.checkpoint_bytes).max(extents * LOG_BYTES_PER_EXTENT)
+    }
+
+    /// Without space for a checkpoint, the log keeps its entries until a later attempt.
+    fn try_checkpoint(&mut self) -> Result<(), String> {
+        match self.checkpoint() {
+            Ok(()) | Err(Error::Retry(_)) => Ok(()),
+            Err(Error::SyncFailed(reason)) => Err(reason),
+        }
+    }
+
+    fn on_saved(&mut self) {
+        self.unsaved_bytes = 0;
+        self.status.saved = Index(self.state.index);
+        self.status.covered = Index(self.covered());
+    }
+
+    pub(crate) fn volume(&mut self) -> Result<&mut Volume, Error> {
+        if let Some(reason) = &self.status.failure {
+            return Err(Error::SyncFailed(reason.clone()));
+        }
+        let closed = || Error::Retry("the replica is not open".to_owned());
+        self.volume.as_mut().ok_or_else(closed)
+    }
+
+    fn table(&self) -> Option<&Table> {
+        self.volume.as_ref().map(|volume| &volume.extents.table)
+    }
+
+    /// Each extent contains all writes up to this entry.
+    pub(crate) fn covered(&self) -> u64 {
+        let copied = self.table().map_or(0, |table| table.copied);
+        copied.max(self.state.index)
+    }
+
+    pub(crate) fn is_exact(&self) -> bool {
+        let applied = self.state.index;
+        applied > 0
+            && self
+                .table()
+                .is_some_and(|table| applied >= table.exact_from)
+    }
+
+    pub(crate) fn publish(&mut self) {
+        self.status.applied = Index(self.state.index);
+        self.status.header = self.state.header;
+        self.status.is_exact = self.is_exact();
+        if let Some(volume) = &self.volume {
+            self.status.used_bytes = bytes_of(volume.extents.used_blocks);
+            self.status.corrupt_blocks = volume.extents.table.corrupt.values().sum();
+        }
+        self.published.send_if_modified(|published| {
+            std::mem::replace(published, self.status.clone()) != self.status
+        });
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.setup.group_dir.join(DIR)
+    }
+
+    fn open_files(&self, table: Table) -> io::Result<Volume> {
+        let dir = self.dir();
+        fs::create_dir_all(&dir)?;
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(false);
+        let volume = Volume::open(&dir, table, &mut options)?;
+        // Also if the files exist: the last process may have died before it synced its checkpoint.
+        sync_dir(&dir)?;
+        sync_dir(&self.setup.group_dir)?;
+        Ok(volume)
+    }
+
+    fn set_state(&mut self, state: State) {
+        self.lease = LeaseTimer::new(&state.header, self.setup.clock.now());
+        self.state = state;
+    }
+
+    fn position(&self) -> (Index, Term) {
+        match self.state.index {
+            0 => self.setup.first.0,
+            index => (Index(index), Term(self.state.term)),
+        }
+    }
+
+    /// After an error, the same entry must be applied again.
+    fn apply_entry(&mut self, committed: &Committed) -> Result<AppliedEntry<Bytes>, Error> {
+        let Committed { entry, conf } = committed;
+        debug_assert_eq!(entry.index, self.position().0.0 + 1);
+        let mut outcome = None;
+        if let Some(conf) = conf {
+            self.state.conf = conf.clone();
+        } else if !entry.data.is_empty() {
+            let verdict = self.run(entry.index, entry.data.clone())?;
+            outcome = Some(self.state.header.outcome(verdict));
+        }
+        let entry_hash = xxh3_64(&entry.data);
+        let outcome_hash = xxh3_64(outcome.as_deref().unwrap_or_default());
+        let hashed = [self.state.hash, entry_hash, outcome_hash].map(u64::to_le_bytes);
+        self.state.hash = xxh3_64(hashed.as_flattened());
+        (self.state.index, self.state.term) = (entry.index, entry.term);
+        self.unsaved_bytes += entry.data.len() + ENTRY_BYTES;
+        Ok(AppliedEntry {
+            index: Index(entry.index),
+            term: Term(entry.term),
+            context: entry.context.clone(),
+            outcome,
+            entry_hash,
+            state_hash: self.state.hash,
+            revision: Revision(0),
+            conf: conf.clone(),
+        })
+    }
+
+    fn run(&mut self, index: u64, data: Bytes) -> Result<Verdict, Error> {
+        let Some(command) = Command::from_bytes(data) else {
+            return Ok(Verdict::Invalid);
+        };
+        let mut header = self.state.header;
+        let verdict = header.apply(&command);
+        if let (Command::Write(write), Verdict::Applied) = (&command, verdict) {
+            self.volume()?.write(index, &write.changes)?;
+        }
+        self.state.header = header;
+        let now = self.setup.clock.now();
+        self.lease.applied(&command, verdict, &header, now);
+        Ok(verdict)
+    }
+
+    fn result(&self) -> Applied<Self> {
+        // `saved_bytes` stays zero: snapshots are tiny, and a resync is cheaper than a long log.
+        Applied {
+            position: self.position(),
+            durable: Some(self.status.saved),
+            state_hash: self.state.hash,
+            ..Applied::default()
+        }
+    }
+}
+
+impl StateMachine for Machine {
+    type Outcome = Bytes;
+    type Changes = ();
+    type Question = ();
+    type View = Frozen;
+
+    const SAVES_STATE: bool = true;
+
+    fn load_saved(&mut self, is_log_whole: bool) -> Result<Option<Position>, NotLoaded> {
+        let dir = self.dir();
+        let (state, table) = match checkpoint::load(&dir, self.setup.group) {
+            Ok((state, table)) if state.index > 0 => (Ok(state), table),
+            Ok((_, table)) => (Err("its resync is not complete".to_owned()), table),
+            // With an empty table, nothing in the other files counts.
+            Err(NotLoaded::Lost(reason)) => (Err(reason), Table::default()),
+            Err(shortage) => return Err(shortage),
+        };
+        self.volume = Some(self.open_files(table).map_err(|error| {
+            NotLoaded::Shortage(format!("cannot open {}: {error}", dir.display()))
+        })?);
+        let loaded = match state {
+            Ok(state) => {
+                self.set_state(state);
+                Ok(Some((self.position(), self.state.conf.clone())))
+            }
+            Err(_) if is_log_whole => Ok(None),
+            Err(reason) => Err(NotLoaded::Lost(reason)),
+        };
+        self.on_saved();
+        self.publish();
+        loaded
+    }
+
+    fn apply(&mut self, mut entries: Vec<Committed>) -> Result<Applied<Self>, String> {
+        self.volume().map_err(|error| error.to_string())?;
+        let (mut applied, mut shortage) = (Vec::with_capacity(entries.len()), None);
+        for committed in &entries {
+            match self.apply_entry(committed) {
+                Ok(entry) => applied.push(entry),
+                Err(Error::SyncFailed(reason)) => return Err(reason),
+                Err(Error::Retry(reason)) => {
+                    shortage = applied.is_empty().then_some(reason);
+                    break;
+                }
+            }
+        }
+        if self.is_checkpoint_due() {
+            self.try_checkpoint()?;
+        }
+        self.publish();
+        Ok(Applied {
+            rest: entries.split_off(applied.len()),
+            entries: applied,
+            shortage,
+            ..self.result()
+        })
+    }
+
+    /// Installs only the header. A resync has copied the blocks before Raft got the snapshot.
+    fn install(&mut self, file: &Path) -> Result<Applied<Self>, String> {
+        let shortage = |reason: String| Applied::<Self> {
+            shortage: Some(reason),
+            ..Applied::default()
+        };
+        let (meta, state) = match checkpoint::read_snapshot(file) {
+            Ok(read) => read,
+            Err(error) if error.is_file_damaged() => return Err(error.to_string()),
+            Err(error) => return Ok(shortage(error.to_string())),
+        };
+        let (index, covered) = (state.index, self.covered());
+        let volume = self.volume().map_err(|error| error.to_string())?;
+        if covered < index {
+            // The checkpoint was lost. Without this file, the replica asks for a resync.
+            drop(fs::remove_file(file));
+            return Err(format!(
+                "the image has only the writes up to entry {covered}, and not up to {index}"
+            ));
+        }
+        let table = &mut volume.extents.table;
+        (table.copied, table.exact_from) = (covered, table.exact_from.max(covered));
+        self.set_state(state);
+        match self.checkpoint() {
+            Ok(()) => Ok(Applied {
+                installed: Some(meta),
+                ..self.result()
+            }),
+            Err(Error::Retry(reason)) => Ok(shortage(reason)),
+            Err(Error::SyncFailed(reason)) => Err(reason),
+        }
+    }
+
+    fn freeze(&mut self) -> Result<Applied<Self>, String> {
+        let (Index(index), Term(term)) = self.position();
+        let view = Frozen {
+            cluster: self.setup.cluster,
+            state: State {
+                index,
+                term,
+                ..self.state.clone()
+            },
+        };
+        Ok(Applied {
+            view: Some(view),
+            ..self.result()
+        })
+    }
+
+    fn answer(&mut self, (): ()) -> Result<Applied<Self>, String> {
+        if self.unsaved_bytes > 0 {
+            self.try_checkpoint()?;
+        }
+        Ok(self.result())
+    }
+
+    fn write(view: &Frozen, target: &SnapshotTarget) -> Result<SnapshotInfo, snapshot::Error> {
+        view.write(target)
+    }
+}

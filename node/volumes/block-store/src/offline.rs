@@ -1,0 +1,132 @@
+//! Turns the replica of a stopped storage process into a plain image.
+
+use crate::checkpoint::{self, State};
+use crate::extents::Table;
+use crate::image::Image;
+use crate::volume::{DIR, Volume};
+use base::types::{GroupId, Index};
+use block::{Command, Header, Verdict};
+use raft::eraftpb::EntryType;
+use replica::state_machine::NotLoaded;
+use std::collections::BTreeSet;
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::path::Path;
+use store::snapshot;
+use wal::{Entry, GroupLog};
+
+#[derive(Clone, Debug)]
+pub struct Recovered {
+    /// The last entry in the image.
+    pub index: Index,
+    pub header: Header,
+    /// These failed their checksums, and were copied as they are.
+    pub corrupt_blocks: Vec<u64>,
+}
+
+/// The files of a stopped replica.
+pub struct StoredReplica<'a> {
+    pub group: GroupId,
+    pub group_dir: &'a Path,
+    pub snapshots_dir: &'a Path,
+    pub log: &'a GroupLog,
+    /// The entry after which the log of a new group begins.
+    pub first: Index,
+}
+
+/// Writes the volume to the new file `out`, and leaves the replica unchanged. All of the log is
+/// applied: a replica cannot know which of its last entries were acknowledged.
+pub fn recover(replica: &StoredReplica<'_>, out: &Path) -> Result<Recovered, String> {
+    let dir = replica.group_dir.join(DIR);
+    let (state, table) = load(replica, &dir).map_err(|reason| {
+        let raw = dir.join("image");
+        let raw = raw.display();
+        format!("{reason}; use another replica, or else run e2fsck on a copy of {raw}")
+    })?;
+    let volume = Volume::open(&dir, table, &mut OpenOptions::new());
+    let volume = volume.map_err(|error| format!("cannot open {}: {error}", dir.display()))?;
+    let failed = |error: io::Error| format!("cannot write {}: {error}", out.display());
+    let image = Image::create(out).map_err(failed)?;
+    let written = write_image(volume, &state, &replica.log.entries, image);
+    if written.is_err() {
+        drop(fs::remove_file(out)); // The first error is the one to report.
+    }
+    written.map_err(failed)
+}
+
+/// The state that the log continues.
+fn load(replica: &StoredReplica<'_>, dir: &Path) -> Result<(State, Table), String> {
+    let log = replica.log;
+    let mark = log.snapshot.unwrap_or_default();
+    let base = (log.entries.first()).map_or(mark.index.0, |first| first.index.0 - 1);
+    let (mut state, table) = match checkpoint::load(dir, replica.group) {
+        Ok(saved) => saved,
+        Err(NotLoaded::Lost(_)) if base == replica.first.0 => Default::default(),
+        Err(NotLoaded::Lost(reason) | NotLoaded::Shortage(reason)) => return Err(reason),
+    };
+    state.index = state.index.max(replica.first.0);
+    if state.index < base {
+        // The process may have stopped between accepting a snapshot and installing it.
+        if table.copied < mark.index.0 || mark.index.0 < base {
+            return Err("the log does not continue the image".to_owned());
+        }
+        let name = snapshot::file_name(mark.index.0, mark.term.0);
+        let read = checkpoint::read_snapshot(&replica.snapshots_dir.join(name));
+        state = read.map_err(|error| error.to_string())?.1;
+    }
+    // Entries that are not known to be committed may differ from those that the source applied.
+    let last = log.entries.last().map_or(base, |last| last.index.0);
+    let commit = log.hard_state.unwrap_or_default().commit.0.min(last);
+    if table.exact_from > commit.max(state.index) {
+        return Err("the replica has not completed its resync".to_owned());
+    }
+    Ok((state, table))
+}
+
+fn write_image(
+    mut volume: Volume,
+    state: &State,
+    entries: &[Entry],
+    mut image: Image,
+) -> io::Result<Recovered> {
+    let mut corrupt = BTreeSet::new();
+    let numbers: Vec<u32> = volume.extents.table.extents.keys().copied().collect();
+    for number in numbers {
+        let page = volume.page(number).map_err(io::Error::other)?;
+        let verified = volume.image.read_verified(&page.used());
+        for change in verified.intact {
+            image.write(change.first_block, &change.data)?;
+        }
+        for bad in verified.corrupt {
+            image.write(bad.block, &volume.image.read(bad.block, 1).0)?;
+            corrupt.insert(bad.block);
+        }
+    }
+    let (mut index, mut header) = (Index(state.index), state.header);
+    for entry in entries.iter().filter(|entry| entry.index.0 > state.index) {
+        index = entry.index;
+        if entry.kind == EntryType::EntryNormal as u8
+            && let Some(command) = Command::from_bytes(entry.data.clone())
+            && header.apply(&command) == Verdict::Applied
+            && let Command::Write(write) = command
+        {
+            for change in write.changes {
+                if change.is_discard() {
+                    image.clear(change.first_block, change.blocks)?;
+                } else {
+                    image.write(change.first_block, &change.data)?;
+                }
+                while let Some(&block) = corrupt.range(change.range()).next() {
+                    corrupt.remove(&block);
+                }
+            }
+        }
+    }
+    image.file.set_len(header.size_bytes())?;
+    image.file.sync_all()?;
+    Ok(Recovered {
+        index,
+        header,
+        corrupt_blocks: corrupt.into_iter().collect(),
+    })
+}
