@@ -30,8 +30,8 @@ pub(crate) struct Context {
     pub read_thread: IoThread,
     /// For resyncs, the scrub and copies of images.
     pub copy_thread: IoThread,
-    /// The last desired state from the worker, and whether peers may do without TLS.
-    pub received: watch::Sender<Option<(DesiredState, bool)>>,
+    /// The last desired state from the worker.
+    pub received: watch::Sender<Option<DesiredState>>,
     /// The desired state in effect.
     pub desired: watch::Sender<Arc<DesiredState>>,
     pub report: watch::Sender<StorageReport>,

@@ -21,26 +21,17 @@ const FRAME_BYTES_MAX: usize = 16 << 20;
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Request {
-    Sync {
-        desired: Option<DesiredState>,
-        allows_plaintext: bool,
-    },
+    Sync(Option<DesiredState>),
     Changed,
     Stop,
 }
 
-/// Passes on the desired state, if there is one, and with it whether peers may do without TLS.
-/// Returns the current report, which does not reflect that state yet.
+/// Passes on the desired state, if any. Returns the current report, which does not reflect it yet.
 pub async fn sync(
     stream: &mut Stream,
     desired: Option<&DesiredState>,
-    allows_plaintext: bool,
 ) -> Result<StorageReport, Error> {
-    let request = Request::Sync {
-        desired: desired.cloned(),
-        allows_plaintext,
-    };
-    call(stream, &request).await
+    call(stream, &Request::Sync(desired.cloned())).await
 }
 
 /// Returns the report when it differs from the last one on this stream in more than progress, or
@@ -76,11 +67,7 @@ async fn handle(context: &Arc<Context>, stream: &mut Stream) -> io::Result<()> {
     let mut last = StorageReport::default();
     loop {
         match read_frame::<Request>(stream).await? {
-            Request::Sync {
-                desired,
-                allows_plaintext,
-            } => {
-                let new = desired.map(|desired| (desired, allows_plaintext));
+            Request::Sync(new) => {
                 let has_changed = new.is_some() && *context.received.borrow() != new;
                 if has_changed {
                     context.received.send_replace(new);

@@ -14,7 +14,7 @@ use base::disk_error::is_unreadable;
 use base::files::{replace, sync_dir};
 use base::knobs::Knobs;
 use base::types::{GroupId, Incarnation, NodeId};
-use cluster_types::storage::{DesiredState, Group};
+use cluster_types::storage::DesiredState;
 use host::datadir::{self, DirLock, Dirs, IdentityFile, Volumes};
 use host::log_writer::wal_options;
 use serde::{Deserialize, Serialize};
@@ -39,7 +39,6 @@ pub(crate) struct Opened {
 pub(crate) struct Saved {
     /// It includes the groups that managers no longer list.
     pub desired: DesiredState,
-    pub allows_plaintext: bool,
     /// Replicas whose deletion has begun. A crash must not bring back what is left of them.
     pub deleting: BTreeSet<GroupId>,
     /// Groups of which this node has ever deleted a replica, and so forgotten its votes.
@@ -53,6 +52,7 @@ impl Saved {
     /// restored from a backup do not know the latest ones.
     pub(crate) fn merge(&mut self, mut desired: DesiredState) {
         let before = std::mem::take(&mut self.desired);
+        let mut needed: BTreeSet<NodeId> = BTreeSet::new();
         for old in before.groups {
             let listed = desired.groups.iter().position(|group| group.id == old.id);
             if desired.discard.contains(&old.id) {
@@ -63,6 +63,7 @@ impl Saved {
                 // A log that starts at the first entry is replayed with the first voters.
                 desired.groups[at].founders = old.founders;
             } else {
+                needed.extend(&old.allowed);
                 desired.groups.push(old);
             }
         }
@@ -70,9 +71,8 @@ impl Saved {
         desired.groups.retain(|group| !discard.contains(&group.id));
         desired.groups.sort_by_key(|group| group.id);
         for old in before.peers {
-            let is_named = |group: &Group| group.allowed.contains(&old.node);
             let is_listed = desired.peers.iter().any(|peer| peer.node == old.node);
-            if !is_listed && desired.groups.iter().any(is_named) {
+            if !is_listed && needed.contains(&old.node) {
                 desired.peers.push(old);
             }
         }
@@ -199,6 +199,8 @@ pub(crate) fn remove_damaged(dir: &Path, group: GroupId) -> Result<(), String> {
 
 #[test]
 fn only_an_order_removes_a_group() {
+    use cluster_types::storage::Group;
+
     let mut desired = DesiredState::default();
     desired.groups.push(Group {
         id: GroupId(7),

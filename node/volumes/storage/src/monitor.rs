@@ -4,7 +4,7 @@ use crate::context::{Context, Replica, Service};
 use crate::{directory, peers};
 use base::error::Error;
 use base::sync::lock;
-use base::types::{Consistency, GroupId, NodeId, Role};
+use base::types::{Consistency, GroupId, NodeId, Role, Term};
 use block::{BLOCK_BYTES, Command, VOLUME_BLOCKS_MAX};
 use block_store::Status;
 use bytes::Bytes;
@@ -253,7 +253,7 @@ impl Monitor {
         } else if image.is_exact {
             self.context
                 .groups
-                .force_sole_voter(group.id, group.voters_at.1)
+                .force_sole_voter(group.id, Term(group.promotion.unwrap_or(0)))
                 .await?;
         }
         Ok(())

@@ -81,12 +81,8 @@ impl PeerAccess {
     }
 
     /// Accepts all peers, and connects to those that share a group with this node.
-    pub(crate) fn update(
-        &mut self,
-        context: &Context,
-        desired: &DesiredState,
-        allows_plaintext: bool,
-    ) {
+    pub(crate) fn update(&mut self, context: &Context, desired: &DesiredState) {
+        let allows_plaintext = desired.allows_plaintext;
         self.requires_certificates
             .send_replace(Some(!allows_plaintext));
         let peers = || desired.peers.iter().filter(|peer| peer.node != context.me);
@@ -104,7 +100,7 @@ impl PeerAccess {
         let mut book = BTreeMap::new();
         for peer in peers().filter(|peer| may_connect && shares_group(peer)) {
             let address = PeerAddress {
-                name: format!("worker {}", peer.worker),
+                name: peer.name.clone(),
                 peer: peer.address.clone(),
                 listed: String::new(),
                 incarnation: Incarnation(peer.node.0),

@@ -100,22 +100,20 @@ impl Reconciler {
         }
     }
 
-    fn accept(&mut self, update: Option<(DesiredState, bool)>) {
+    fn accept(&mut self, update: Option<DesiredState>) {
         let me = self.context.me;
-        if let Some((desired, allows_plaintext)) = update
+        if let Some(desired) = update
             && desired.identity == Some((me, Incarnation(me.0)))
         {
             tracing::debug!(?desired, "the desired state has changed");
             self.state.merge(desired);
-            self.state.allows_plaintext = allows_plaintext;
         }
         self.publish_desired();
     }
 
     fn publish_desired(&mut self) {
         let desired = Arc::new(self.state.desired.clone());
-        self.access
-            .update(&self.context, &desired, self.state.allows_plaintext);
+        self.access.update(&self.context, &desired);
         self.context.desired.send_replace(desired);
     }
 
@@ -246,10 +244,10 @@ impl Reconciler {
 
 async fn open(context: &Arc<Context>, saved: &Saved, group: &Group) -> Result<(), Error> {
     let id = group.id;
-    let removed = saved.deleted.contains(&id).then(|| RemovedBefore {
-        index: group.voters_at.0.max(BOOTSTRAP_POSITION.0),
-        term: group.voters_at.1,
-    });
+    // Restored managers may not know of the deletion. Still, an empty replica must not vote.
+    let deleted = saved.deleted.contains(&id).then_some(BOOTSTRAP_POSITION);
+    let removed = group.removed_before.max(deleted);
+    let removed = removed.map(|(index, term)| RemovedBefore { index, term });
     let mut founders: Vec<NodeId> = group.founders.iter().copied().collect();
     if removed.is_some() || !founders.contains(&context.me) {
         founders.clear();

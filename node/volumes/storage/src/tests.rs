@@ -7,7 +7,7 @@
 
 use crate::{Setup, control, run};
 use base::knobs::{Knobs, Profile};
-use base::types::{GroupId, Incarnation, NodeId, WorkerId};
+use base::types::{GroupId, Incarnation, Index, NodeId, Term, WorkerId};
 use cluster_types::storage::{DesiredState, Group, Peer, ReplicaState, StorageReport};
 use device::{Device, Limits};
 use rt::{Env, Stream};
@@ -37,6 +37,7 @@ struct Cluster {
     /// Pairs of nodes that get wrong addresses of each other.
     cut: BTreeSet<(u64, u64)>,
     discarding: BTreeSet<u64>,
+    voters_at: (Index, Term),
 }
 
 impl Cluster {
@@ -53,6 +54,7 @@ impl Cluster {
             },
             cut: BTreeSet::new(),
             discarding: BTreeSet::new(),
+            voters_at: (Index(0), Term(0)),
         };
         for number in 1..=3 {
             cluster.start(number).await;
@@ -108,10 +110,11 @@ impl Cluster {
 
     async fn start(&mut self, number: u64) {
         let mut node = self.spawn(number).await;
-        let report = control::sync(&mut node.control, None, true).await.unwrap();
+        let report = control::sync(&mut node.control, None).await.unwrap();
         let peer = Peer {
             node: NodeId(report.incarnation.0),
             worker: WorkerId(number),
+            name: format!("w{number}"),
             address: report.address,
         };
         self.peers.insert(number, peer);
@@ -130,6 +133,7 @@ impl Cluster {
             identity: Some((me, Incarnation(me.0))),
             peers: self.peers.values().cloned().collect(),
             groups: vec![self.group.clone()],
+            allows_plaintext: true,
             ..DesiredState::default()
         };
         for peer in &mut desired.peers {
@@ -141,13 +145,13 @@ impl Cluster {
             desired.discard.insert(GROUP);
         }
         let stream = &mut self.nodes.get_mut(&number).unwrap().control;
-        let report = control::sync(stream, Some(&desired), true).await.unwrap();
+        let report = control::sync(stream, Some(&desired)).await.unwrap();
         if let Some(own) = report.replicas.first()
             && own.is_leader
-            && (own.term, own.applied) >= (self.group.voters_at.1, self.group.voters_at.0)
+            && (own.applied, own.term) >= self.voters_at
         {
             self.group.voters.clone_from(&own.voters);
-            self.group.voters_at = (own.applied, own.term);
+            self.voters_at = (own.applied, own.term);
         }
         report
     }
@@ -304,6 +308,7 @@ async fn a_replica_moves_away_from_its_writer_and_back() {
         .await;
     assert!(!cluster.dir_of(1).join("groups/7").exists());
     cluster.discarding.clear();
+    cluster.group.removed_before = Some(cluster.voters_at);
     cluster.place(&[1, 2, 3]).await;
     cluster.check(&device, 50).await;
 }
