@@ -1,1 +1,66 @@
-//! Mounts replicated volumes for a worker.
+//! Connects a worker to replicated volumes: neither area knows the other.
+//!
+//! The worker decides what to mount ([`worker::mounts`]). A [`Host`] starts the processes and talks
+//! to the kernel; the binary and the simulator each have one. This crate adds the control protocol
+//! of the storage process.
+
+use base::types::GroupId;
+use cluster_types::storage::{DesiredState, StorageReport};
+use rt::net::BoxFuture;
+use rt::{Clock, Env, Stream};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+pub use worker::mounts::{Device, DeviceConfig, DeviceState, Host, Mounter, Outcome};
+
+/// An election, or a replica that is catching up, fails a copy only briefly.
+const COPY_ATTEMPTS: u32 = 3;
+const COPY_RETRY: Duration = Duration::from_secs(1);
+
+pub fn new(env: &Env, host: Arc<dyn Host>) -> Arc<dyn Mounter> {
+    Arc::new(StorageClient {
+        clock: env.clock.clone(),
+        host,
+    })
+}
+
+struct StorageClient {
+    clock: Clock,
+    host: Arc<dyn Host>,
+}
+
+impl Mounter for StorageClient {
+    fn host(&self) -> &dyn Host {
+        &*self.host
+    }
+
+    fn sync_storage<'a>(
+        &self,
+        control: &'a mut Stream,
+        desired: Option<&'a DesiredState>,
+        allows_plaintext: bool,
+    ) -> BoxFuture<'a, Result<StorageReport, String>> {
+        Box::pin(async move {
+            let synced = storage::control::sync(control, desired, allows_plaintext).await;
+            synced.map_err(|error| error.message)
+        })
+    }
+
+    fn copy_images<'a>(
+        &self,
+        control: &'a mut Stream,
+        groups: &'a [GroupId],
+    ) -> BoxFuture<'a, Result<Vec<PathBuf>, String>> {
+        let clock = self.clock.clone();
+        Box::pin(async move {
+            for _ in 1..COPY_ATTEMPTS {
+                if let Ok(images) = storage::control::copy_images(control, groups).await {
+                    return Ok(images);
+                }
+                clock.sleep(COPY_RETRY).await;
+            }
+            let copied = storage::control::copy_images(control, groups).await;
+            copied.map_err(|error| error.message)
+        })
+    }
+}

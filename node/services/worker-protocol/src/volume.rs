@@ -2,6 +2,7 @@
 //!
 //! A request and its response are a line of JSON, followed by a part of a tar archive.
 
+use crate::assignment::Attachment;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -12,14 +13,17 @@ pub const PART_BYTES_MAX: usize = 1 << 20;
 /// The end of an archive. Alone, it is an archive without files.
 pub const ARCHIVE_END: &[u8] = &[0; 1024];
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
     /// See [`crate::assignment::volume_dir`].
     pub dir: String,
     pub action: Action,
+    /// Set if the copy is replicated. The worker mounts it for the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicated: Option<Attachment>,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
     Read(Read),
@@ -30,11 +34,16 @@ pub enum Action {
     /// The copy's writers are frozen on another worker. The part is a JSON list of the tasks whose
     /// health checks pause for a few seconds.
     SuspendChecks,
+    /// Reads all files of a copy that no task has, once per session. The part of the response is
+    /// their checksum.
+    Checksum {
+        session: u64,
+    },
 }
 
 /// Adds the copy to a session whose archives are all of one point in time. The first [`Read`] of
 /// the session takes the snapshot; parts are empty until it is ready. Workers of 0.1 refuse this.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
     pub session: u64,
     /// Whether the session must exist already.
@@ -48,7 +57,7 @@ pub struct Snapshot {
 }
 
 /// Returns the next part of an archive of the copy, or the last part again.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Read {
     /// Chosen by the caller.
     pub session: u64,
@@ -62,7 +71,7 @@ pub struct Read {
 }
 
 /// Adds a part to a new copy. A part at another offset than the expected one has no effect.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Write {
     /// Another session begins anew, unless the copy is complete.
     pub session: u64,
@@ -72,7 +81,7 @@ pub struct Write {
     pub size_bytes: u64,
 }
 
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Progress {
     /// Where the next part begins.

@@ -25,6 +25,7 @@ use crate::executor::Executor;
 use crate::http_server::status::{ConnectionStatus, Status, TaskStatus};
 use crate::manager_client::ManagerEvent;
 use crate::manager_client::outbox::Outbox;
+use crate::mounts::{Changes, Mounts};
 use crate::process::temporary_error;
 use crate::snapshot::gate::Gate;
 use crate::task::types as task_types;
@@ -108,6 +109,7 @@ pub(crate) struct Inputs {
     pub(crate) events: mpsc::Receiver<ManagerEvent>,
     /// Requests to the loop.
     pub(crate) requests: mpsc::Receiver<Request>,
+    pub(crate) mounts: Changes,
 }
 
 /// What the loop works with.
@@ -117,6 +119,7 @@ pub(crate) struct Context {
     pub(crate) tasks: TaskGroup,
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) gate: Gate,
+    pub(crate) mounts: Mounts,
     pub(crate) disk: Disk,
     /// Messages for managers.
     pub(crate) outbox: Arc<Outbox>,
@@ -181,6 +184,7 @@ enum Event {
     Saved(Result<(), disk::Error>),
     /// A timer has expired, or a failed save is due for a retry.
     Tick,
+    Mounts,
     Result(Input),
     Manager(ManagerEvent),
     Request(Request),
@@ -222,6 +226,8 @@ pub(crate) async fn run(
         stops_all_tasks: None,
     };
     shell.remove_stale_data(kept, &found);
+    shell.context.mounts.set_tasks(shell.worker.tasks());
+    shell.context.mounts.adopt();
     shell.watch(found);
     shell.handle_effects(effects);
     shell.run_loop(&mut inputs).await;
@@ -270,6 +276,7 @@ impl Agent {
                     }
                 }
                 Event::Tick => self.step(Input::Tick),
+                Event::Mounts => self.follow_mounts(),
                 Event::Result(input) => self.result(input),
                 Event::Manager(manager_event) => self.on_manager_event(manager_event),
                 Event::Request(request) => self.handle_request(request),
@@ -299,6 +306,7 @@ impl Agent {
             Some(result) = OptionFuture::from(saving) => Event::Saved(result),
             Some(()) = OptionFuture::from(wake) => Event::Tick,
             () = self.retry.passed() => Event::Tick,
+            Some(()) = inputs.mounts.next() => Event::Mounts,
             Some(input) = inputs.results.recv() => Event::Result(input),
             Some(manager_event) = inputs.events.recv() => Event::Manager(manager_event),
             Some(request) = inputs.requests.recv() => Event::Request(request),
@@ -306,8 +314,24 @@ impl Agent {
     }
 
     fn step(&mut self, input: Input) {
+        // First, because a lost mount explains an exit, and forbids a start.
+        self.follow_mounts();
         let effects = self.worker.step(input, self.time.now_ms());
         self.handle_effects(effects);
+    }
+
+    fn follow_mounts(&mut self) {
+        for (id, state) in self.context.mounts.states() {
+            if self
+                .worker
+                .task(id)
+                .is_some_and(|task| task.volumes != state)
+            {
+                let input = Input::Task(id, task_types::Input::Volumes(state));
+                let effects = self.worker.step(input, self.time.now_ms());
+                self.handle_effects(effects);
+            }
+        }
     }
 
     fn result(&mut self, input: Input) {
@@ -349,6 +373,7 @@ impl Agent {
     fn handle_effects(&mut self, effects: Vec<Effect>) {
         self.update_watchdogs();
         self.update_proxy();
+        self.context.mounts.set_tasks(self.worker.tasks());
         self.wanted += u64::from(effects.contains(&Effect::Persist));
         for effect in effects {
             let at_once = self.durable == self.wanted || never_waits(&effect);
@@ -522,7 +547,7 @@ impl Agent {
                 });
             }
             task_types::Effect::Start { attempt, until_ms } => {
-                let may_start = if task.must_stop() {
+                let may_start = if task.must_stop() || task.has_lost_mount() {
                     Err("it was stopped before it could start")
                 } else {
                     Ok(until_ms)
@@ -564,6 +589,7 @@ impl Agent {
         let worker = self.worker.saved().identity.worker;
         let secrets = crate::files::secret_files::open(&self.context.pair, worker, &assignment);
         let entering = self.context.gate.enter(&assignment);
+        let mounts = self.context.mounts.clone();
         self.context.tasks.spawn(async move {
             let pass = entering.await;
             let may_start = may_start.and_then(|until_ms| {
@@ -591,6 +617,7 @@ impl Agent {
             drop(pass);
             let Some(handle) = handle else { return };
             let exit = executor.wait(id, attempt, handle).await;
+            mounts.after_exit(id).await;
             let exited = Input::Task(id, task_types::Input::Exited { attempt, exit });
             results.send(exited).await.ok(); // As above.
         });
@@ -621,8 +648,10 @@ impl Agent {
             let known = self.worker.task(task);
             if known.is_some_and(|known| known.owns(attempt, &handle)) {
                 let ended = self.context.executor.wait(task, attempt, handle);
+                let mounts = self.context.mounts.clone();
                 self.context.spawn_input(async move {
                     let exit = ended.await;
+                    mounts.after_exit(task).await;
                     Input::Task(task, task_types::Input::Exited { attempt, exit })
                 });
             }

@@ -81,7 +81,7 @@
 //! [`http_server`], its status and the routes for managers; `transfer`, archives of volumes;
 //! [`image_cache`], which images stay; [`image_peers`], images from other workers;
 //! [`tree`], the traversal of files that tasks control; [`floating_ip`], addresses that move;
-//! `snapshot`, archives of one point in time.
+//! `snapshot`, archives of one point in time; [`mounts`], replicated volumes.
 //!
 //! # Caveats
 //!
@@ -117,6 +117,7 @@ pub mod http_server;
 pub mod image_cache;
 pub mod image_peers;
 mod manager_client;
+pub mod mounts;
 pub mod network;
 pub mod process;
 mod running;
@@ -128,7 +129,7 @@ pub mod tree;
 
 pub use config::WorkerConfig;
 pub use core::Worker;
-pub use running::{RunningWorker, StartError, start};
+pub use running::{RunningWorker, StartError, start, start_with_mounter};
 pub use traffic::proxy_handle::ProxyHandle;
 #[cfg(test)]
 mod tests;

@@ -18,6 +18,7 @@ use crate::manager_client::managers::Managers;
 use crate::manager_client::outbox::Outbox;
 use crate::manager_client::preparations::Preparer;
 use crate::manager_client::security::Security;
+use crate::mounts::{Mounter, Mounts};
 use crate::network::Networking;
 use crate::snapshot::Snapshots;
 use crate::snapshot::gate::Gate;
@@ -102,6 +103,7 @@ pub struct RunningWorker {
     stop_timeout: Duration,
     restart: Arc<RestartRequest>,
     size_limits: SizeLimits,
+    mounts: Mounts,
 }
 
 /// A handle for requests to the worker's main loop.
@@ -138,6 +140,18 @@ pub async fn start(
     executor: Arc<dyn Executor>,
     proxy: Option<Arc<dyn ProxyHandle>>,
 ) -> Result<RunningWorker, StartError> {
+    start_with_mounter(env, config, knobs, executor, proxy, None).await
+}
+
+/// Like [`start`]. Only a worker with a `mounter` can have replicated volumes.
+pub async fn start_with_mounter(
+    env: Env,
+    config: WorkerConfig,
+    knobs: Knobs,
+    executor: Arc<dyn Executor>,
+    proxy: Option<Arc<dyn ProxyHandle>>,
+    mounter: Option<Arc<dyn Mounter>>,
+) -> Result<RunningWorker, StartError> {
     config.validate().map_err(StartError::Config)?;
     let listener = env.net.listen(&config.listen).await;
     let listener = listener.map_err(StartError::Listen)?;
@@ -163,6 +177,7 @@ pub async fn start(
         budgets: disk.budgets().await,
         disk,
         proxy,
+        mounter,
     };
     Ok(begin(&env, config, &knobs, executor, opening))
 }
@@ -194,6 +209,7 @@ struct StartArgs {
     /// The last known tasks behind published ports.
     catalog: Catalog,
     budgets: Histories,
+    mounter: Option<Arc<dyn Mounter>>,
     proxy: Option<Arc<dyn ProxyHandle>>,
 }
 
@@ -225,6 +241,15 @@ fn begin(
     let (events, event_queue) = mpsc::channel(knobs.worker_queue_len_max);
     let (asks, ask_queue) = mpsc::channel(ASKS_LEN_MAX);
     let outbox = Arc::new(Outbox::default());
+    let mounts = Mounts::start(
+        env,
+        &tasks,
+        config.data_dir.clone(),
+        opening.mounter,
+        Arc::clone(&outbox),
+        opening.security.tunnel_auth(),
+    );
+    machine.storage_error = mounts.missing_prerequisite();
     let view = WorkerHandle(asks);
     let (catalog, known) = watch::channel(opening.catalog);
     let (serving, healthy) = watch::channel(traffic::Local::default());
@@ -342,6 +367,7 @@ fn begin(
         suspensions: Default::default(),
     };
     let around = Context {
+        mounts: mounts.clone(),
         gate: gate.clone(),
         clock: env.clock.clone(),
         tasks: tasks.clone(),
@@ -361,8 +387,10 @@ fn begin(
         results: result_queue,
         events: event_queue,
         requests: ask_queue,
+        mounts: mounts.changes(),
     };
     let client = ManagerClient {
+        mounts: mounts.clone(),
         net: env.net.clone(),
         clock: env.clock.clone(),
         tasks: tasks.clone(),
@@ -397,9 +425,9 @@ fn begin(
     };
     let server = http_server::Server {
         history: http_server::history::History::new(env, size_limits.dir.clone()),
-        snapshots: Snapshots::new(env, &tasks, size_limits.clone(), writers),
+        snapshots: Snapshots::new(env, &tasks, size_limits.clone(), writers, mounts.clone()),
         gate,
-        transfers: Transfers::start(&tasks, env.clock.clone(), size_limits.clone()),
+        transfers: Transfers::start(env, &tasks, size_limits.clone(), mounts.clone()),
         worker: view.clone(),
         executor: Arc::clone(&executor),
         clock: env.clock.clone(),
@@ -435,6 +463,7 @@ fn begin(
         loop_ended: gone,
         stop_timeout: knobs.stop_timeout,
         size_limits,
+        mounts,
         restart,
     }
 }
@@ -516,6 +545,7 @@ impl RunningWorker {
         self.wait_for_adoption().await;
         self.stop_tasks(true, grace_max).await;
         self.wait_for_reports().await;
+        self.mounts.close().await;
         self.stop_loop().await;
         // Processes that the worker did not know or could not end.
         for found in self.executor.list_running().await.unwrap_or_default() {
@@ -525,6 +555,7 @@ impl RunningWorker {
             floating_ips.release_all().await;
         }
         self.proxy.stop().await;
+        self.mounts.stop_storage().await;
         let unmounting = self.size_limits.unmount_volumes();
         if let Ok(Err(error)) = self.clock.timeout(self.stop_timeout, unmounting).await {
             tracing::warn!(%error, "cannot unmount a volume");

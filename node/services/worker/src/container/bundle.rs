@@ -407,7 +407,7 @@ impl Bundle<'_> {
                     "invalid volume target {target:?}: use an absolute path below / in the container"
                 )));
             }
-            let source = self.volumes.join(self.assignment.volume_dir(volume));
+            let source = crate::files::volumes::locate(self.volumes, self.assignment, volume);
             let source = match mount.subpath {
                 Some(_) => super::subpaths::source(index),
                 None => source.join(crate::files::volumes::FILES),

@@ -9,7 +9,7 @@ use super::files::{disk_error, make_dir, sync_tree, write_atomic};
 use super::permanent_error;
 use super::tree::{Dir, Missing, Tree, invalid};
 use crate::files::secret_files::SecretFile;
-use crate::files::volumes::{FILES, IMPORTED as RECORD};
+use crate::files::volumes::{FILES, IMPORTED as RECORD, locate};
 use crate::task::types::ExecutorError;
 use service::archive::{Archive, BYTES_MAX, ENTRIES_MAX, FILE};
 use std::collections::BTreeMap;
@@ -60,7 +60,7 @@ pub(super) fn unpack_all(
             permanent_error(format!("cannot read the archive for {target}: {error}"))
         })?;
         let dir = match assignment.spec.volume_for(archive) {
-            Some(mount) => volumes.join(assignment.volume_dir(&mount.volume)),
+            Some(mount) => locate(volumes, assignment, &mount.volume),
             None => bundle.join(copy_dir(index)),
         };
         if let Some(file) = import(&entries, &dir)? {

@@ -461,7 +461,7 @@ impl Executor for ContainerExecutor {
         attempt: u32,
         secrets: Vec<SecretFile>,
     ) -> BoxFuture<'static, Result<ProcessHandle, ExecutorError>> {
-        let this = self.clone();
+        let this = self.for_task(&assignment);
         match assignment.spec.image.clone() {
             None => self.process.start(assignment, attempt, secrets),
             Some(image) => Box::pin(async move {
@@ -650,9 +650,8 @@ impl Executor for ContainerExecutor {
     }
 
     fn freeze(&self, tasks: &[TaskId], limit: Duration) -> Freezing {
-        let prefixes = [self.process.mark_prefix(), self.mark_prefix()];
-        let markers = prefixes.map(|prefix| crate::process::task_marks(&prefix, tasks));
-        self.processes.freeze(markers.concat(), limit)
+        let markers = crate::process::all_task_marks(&self.dir, tasks);
+        self.processes.freeze(markers, limit)
     }
 
     fn tasks_with_data(&self) -> BoxFuture<'static, Vec<TaskId>> {

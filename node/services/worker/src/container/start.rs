@@ -25,6 +25,15 @@ const BEGIN_LOOK: (Duration, Duration) = (Duration::from_millis(10), Duration::f
 const OUTPUT_BYTES_MAX: usize = 500;
 
 impl ContainerExecutor {
+    /// An executor for starting this task. If its volumes can block, it has its own I/O thread.
+    pub(super) fn for_task(&self, assignment: &Assignment) -> Self {
+        let mut this = self.clone();
+        if !assignment.replicated.is_empty() {
+            this.io_thread = self.store.io_threads.open("volume");
+        }
+        this
+    }
+
     /// Pulls the image and creates the task's files.
     pub(super) async fn prepare_container(
         &self,

@@ -124,6 +124,7 @@ pub(super) struct BundleOptions {
     group_add: Vec<String>,
     /// Its writable volumes, with their directories.
     volumes: Vec<(service::spec::Mount, PathBuf)>,
+    has_replicated_volumes: bool,
     /// Whether it gets an overlay on an image in the cache, instead of a copy.
     pub(super) is_overlay: bool,
 }
@@ -157,6 +158,7 @@ impl BundleOptions {
             volumes: volumes
                 .map(|(mount, (_, path))| (mount.clone(), path.join(crate::files::volumes::FILES)))
                 .collect(),
+            has_replicated_volumes: !assignment.replicated.is_empty(),
             is_overlay: false,
         })
     }
@@ -286,7 +288,9 @@ impl Store {
         options.is_overlay &= !matches!(source, Source::RootFs(_)) && !kept.needs_copy;
         let (is_root, image, pins) = (self.is_root, image.to_owned(), self.pins.clone());
         let budget = Budget::new(self.bytes_max);
-        let _turn = wait_for_turn(&self.locks.copies).await;
+        // A volume without a quorum must not hold up the other tasks.
+        let turn = (!options.has_replicated_volumes).then(|| wait_for_turn(&self.locks.copies));
+        let _turn = futures::future::OptionFuture::from(turn).await;
         let io_thread = self.io_threads.open("image-copy");
         on_io_thread(&io_thread, move || {
             let _pins = pins;
@@ -651,6 +655,9 @@ fn fill_bundle(
     for (mount, volume) in &options.volumes {
         super::mounts::fill_volume(&files, mount, volume, is_root, &mut budget)
             .map_err(|error| disk_error("copy the image's files to", volume, &error))?;
+        if options.has_replicated_volumes {
+            sync_tree(volume)?; // The bundle outlives the mount, and is not filled again.
+        }
     }
     let user_name = options.user.as_deref().or(kept.config.user.as_deref());
     let own = TaskImage {

@@ -24,6 +24,7 @@
 use crate::disk;
 use crate::process::{permanent_error, temporary_error};
 use crate::task::types::ExecutorError;
+use rustix::fs::{Mode, OFlags};
 use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -32,6 +33,8 @@ use worker_protocol::assignment::Assignment;
 
 /// Directory of the records.
 pub(crate) const RECORDS: &str = "volumes-known";
+/// Directory of the mount points of replicated volumes ([`crate::mounts`]).
+pub(crate) const MOUNTS: &str = "mounts";
 /// Contents of the record of a volume that is on another file system than the worker's directory.
 const MOUNTED: &str = "mounted";
 /// The directory in a volume that tasks see.
@@ -55,10 +58,25 @@ pub(crate) fn paths<'a>(
                 "volume name {name:?} is not a valid directory name"
             )));
         }
-        let path = dir.join("volumes").join(assignment.volume_dir(name));
+        let path = locate(&dir.join("volumes"), assignment, name);
         Ok((name, path))
     };
     names.map(path).collect()
+}
+
+/// The directory of a task's volume `name`. `local` is the parent of all local volumes.
+pub(crate) fn locate(local: &Path, assignment: &Assignment, name: &str) -> PathBuf {
+    let copy = assignment.volume_dir(name);
+    if assignment.replicated.contains_key(name) {
+        local.with_file_name(MOUNTS).join(copy)
+    } else {
+        local.join(copy)
+    }
+}
+
+/// What a task of the worker in `dir` sees of its volume `name`.
+pub fn files_dir(dir: &Path, assignment: &Assignment, name: &str) -> PathBuf {
+    locate(&dir.join("volumes"), assignment, name).join(FILES)
 }
 
 /// Whether `name` can only be an entry of `volumes`.
@@ -95,10 +113,13 @@ pub(crate) fn record(dir: &Path, name: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates the directories of a task's new volumes. Fails if a directory that existed before is
-/// missing.
+/// Creates the directories of a task's new local volumes. Fails if a directory that existed before
+/// is missing.
 pub fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorError> {
     for (name, volume) in paths(dir, assignment)? {
+        if assignment.replicated.contains_key(name) {
+            continue;
+        }
         let (file_name, path) = (assignment.volume_dir(name), volume.join(FILES));
         let note = dir.join(RECORDS).join(&file_name);
         let known = match fs::read_to_string(&note) {
@@ -162,10 +183,7 @@ pub fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorError> {
             disk::replace(&records_dir, &file_name, marker.as_bytes())
                 .map_err(|error| temporary_error(error.to_string()))?;
         }
-        let mode = match assignment.spec.image {
-            Some(_) => CLOSED_MODE,
-            None => OPEN_MODE,
-        };
+        let mode = mode_for(assignment);
         for (path, mode) in [(&volume, mode), (&dir.join("volumes"), OPEN_MODE)] {
             // Some file systems have no modes.
             if let Err(error) = fs::set_permissions(path, fs::Permissions::from_mode(mode)) {
@@ -174,6 +192,39 @@ pub fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorError> {
         }
     }
     Ok(())
+}
+
+/// Creates the directory for the files in each replicated volume of a task. Fails if one is not
+/// mounted, and blocks while one has no quorum.
+pub(crate) fn make_replicated(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorError> {
+    for (name, volume) in paths(dir, assignment)? {
+        if assignment.replicated.contains_key(name) {
+            let made = make_in_mount(&dir.join(MOUNTS), &volume, mode_for(assignment));
+            made.map_err(|error| io_error("use", &volume, &error))?;
+        }
+    }
+    Ok(())
+}
+
+/// Works through a descriptor, so that nothing is created below a mount that has just gone.
+fn make_in_mount(parent: &Path, volume: &Path, mode: u32) -> io::Result<()> {
+    let root = rustix::fs::open(volume, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    if rustix::fs::fstat(&root)?.st_dev == fs::metadata(parent)?.dev() {
+        return Err(io::Error::other("the replicated volume is not mounted"));
+    }
+    rustix::fs::fchmod(&root, Mode::from_raw_mode(mode))?;
+    fs::set_permissions(parent, fs::Permissions::from_mode(OPEN_MODE))?;
+    match rustix::fs::mkdirat(&root, FILES, Mode::from_raw_mode(0o777)) {
+        Err(rustix::io::Errno::EXIST) => Ok(()),
+        made => Ok(made.and_then(|()| rustix::fs::fsync(&root))?),
+    }
+}
+
+fn mode_for(assignment: &Assignment) -> u32 {
+    match assignment.spec.image {
+        Some(_) => CLOSED_MODE,
+        None => OPEN_MODE,
+    }
 }
 
 pub(crate) fn has_files(dir: &Path) -> io::Result<bool> {
@@ -251,6 +302,19 @@ mod tests {
         assert!(refusal.message.contains("disk was replaced"), "{refusal:?}");
         fs::create_dir_all(root.path().join("volumes/data/_data")).unwrap();
         make(root.path(), &task).unwrap();
+    }
+
+    #[test]
+    fn a_replicated_volume_is_never_a_plain_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let mut task = assignment(1, writer("data"));
+        task.replicated
+            .insert("data".to_owned(), Default::default());
+        fs::create_dir_all(root.path().join("mounts/data")).unwrap();
+        make(root.path(), &task).unwrap();
+        let refusal = make_replicated(root.path(), &task).unwrap_err();
+        assert!(refusal.message.contains("not mounted"), "{refusal:?}");
+        assert!(!files_dir(root.path(), &task, "data").exists());
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use crate::files::volumes::is_plain;
 use crate::http_server::{Server, check_manager, worker_status};
+use crate::transfer::{api_error, interrupted};
 use base::error::{Code, Error};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
@@ -24,7 +25,10 @@ pub(super) async fn serve(
     let (request, part) = decoded.ok_or_else(invalid)?;
     let is_exclusive = match request.action {
         Action::Snapshot(snapshot) => {
-            server.snapshots.add(request.dir, snapshot).await?;
+            server
+                .snapshots
+                .add(request.dir, request.replicated, snapshot)
+                .await?;
             return Ok(encode(&Progress::default(), b"").into());
         }
         Action::SuspendChecks => {
@@ -36,8 +40,12 @@ pub(super) async fn serve(
             let (progress, part) = server.snapshots.read(request.dir, read).await?;
             return Ok(encode(&progress, &part).into());
         }
+        // The snapshot's session has ended. That is no reason to mount the volume.
+        Action::Read(read) if request.replicated.is_some() && !read.is_exclusive => {
+            return Err(api_error(&interrupted()));
+        }
         Action::Read(read) => read.is_exclusive && read.may_begin,
-        Action::Write(_) => false,
+        Action::Write(_) | Action::Checksum { .. } => false,
         Action::Delete => true,
     };
     if is_exclusive {

@@ -149,6 +149,7 @@ pub(crate) struct ManagerClient {
     pub(crate) token: Option<String>,
     pub(crate) managers: Mutex<Managers>,
     pub(crate) security: Security,
+    pub(crate) mounts: crate::mounts::Mounts,
     pub(crate) image_peers: crate::image_peers::ImagePeers,
     /// The tasks behind published ports.
     pub(crate) catalog: watch::Sender<Catalog>,
@@ -350,6 +351,7 @@ impl ManagerClient {
                 Message::Addresses(reports) => {
                     self.send_addresses(calls, registered, reports).await
                 }
+                Message::Storage(report) => self.send_storage(calls, registered, report).await,
                 Message::Shutdown => self.send_shutdown(calls, registered).await,
             };
             match failure {
@@ -528,6 +530,7 @@ impl ManagerClient {
             });
             if let Some(given) = changed {
                 assignments_version = given.assignments_version;
+                self.mounts.assign(answer.storage, &answer.preparations);
                 lock(&self.image_peers.sources).clone_from(&answer.preparations.image_sources);
                 self.preparations.send_if_modified(|wanted| {
                     wanted.assign(registered.worker, &given.tasks, answer.preparations)

@@ -6,6 +6,7 @@
 
 use crate::core::types::Heartbeat;
 use base::sync::lock;
+use cluster_types::storage::StorageReport;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Mutex;
@@ -26,6 +27,8 @@ pub(crate) enum Message {
     /// Sent again until they are acknowledged.
     Preparations(Vec<PreparationReport>),
     Addresses(Vec<AddressReport>),
+    /// Sent again until it is acknowledged.
+    Storage(Box<StorageReport>),
     /// The machine shuts down.
     Shutdown,
 }
@@ -44,6 +47,9 @@ struct Unsent {
     preparations: Vec<PreparationReport>,
     announces_shutdown: bool,
     addresses: BTreeMap<IpAddr, AddressReport>,
+    /// The newest report. It stays, because each registration needs it again.
+    storage: Option<StorageReport>,
+    is_storage_acknowledged: bool,
 }
 
 /// The worker's loop writes messages, the manager client takes them.
@@ -65,10 +71,29 @@ impl Outbox {
         let mut unsent = lock(&self.unsent);
         // A registration does not contain these.
         let preparations = std::mem::take(&mut unsent.preparations);
+        let storage = unsent.storage.take().map(|last| StorageReport {
+            number: last.number + 1,
+            ..last
+        });
         *unsent = Unsent {
+            storage,
             preparations,
             ..Unsent::default()
         };
+    }
+
+    pub(crate) fn report_storage(&self, report: StorageReport) {
+        self.put(|waiting| {
+            let number = waiting.storage.as_ref().map_or(0, |last| last.number) + 1;
+            waiting.storage = Some(StorageReport { number, ..report });
+            waiting.is_storage_acknowledged = false;
+        });
+    }
+
+    pub(crate) fn storage_acknowledged(&self, number: u64) {
+        let mut unsent = lock(&self.unsent);
+        let newest = unsent.storage.as_ref().map(|report| report.number);
+        unsent.is_storage_acknowledged = newest == Some(number);
     }
 
     pub(crate) fn report_preparation(&self, report: PreparationReport) {
@@ -163,6 +188,11 @@ impl Outbox {
             }
             if std::mem::take(&mut waiting.announces_shutdown) {
                 return Some(Message::Shutdown);
+            }
+            if !waiting.is_storage_acknowledged
+                && let Some(report) = &waiting.storage
+            {
+                return Some(Message::Storage(Box::new(report.clone())));
             }
             let results = Vec::from_iter(waiting.preparations.iter().take(len_max).cloned());
             (!results.is_empty()).then_some(Message::Preparations(results))

@@ -63,6 +63,7 @@ pub struct ProcessExecutor {
     pub(crate) io_thread: IoThread,
     /// For removing directories, which may take long and must not delay starts.
     removals: IoThread,
+    io_threads: rt::io_thread::IoThreads,
     /// The worker's directory.
     pub(crate) dir: PathBuf,
     /// Where secrets are written.
@@ -92,6 +93,7 @@ impl ProcessExecutor {
             clock: env.clock.clone(),
             io_thread: env.io_threads.open("tasks"),
             removals: env.io_threads.open("removals"),
+            io_threads: env.io_threads.clone(),
             secret_files: SecretDir::new(Path::new(secret_files::BASE), &dir),
             kill_with: KillWith::None,
             lease_ms: crate::task::types::millis(knobs.worker_lease),
@@ -242,7 +244,15 @@ impl ProcessExecutor {
             return Ok(());
         }
         volumes::paths(&self.dir, assignment)?;
+        if !assignment.replicated.is_empty() {
+            let (dir, assignment) = (self.dir.clone(), Arc::clone(assignment));
+            let make = move || volumes::make_replicated(&dir, &assignment);
+            on_io_thread(&self.io_threads.open("volume"), make).await?;
+        }
         for mount in &assignment.spec.volumes {
+            if assignment.replicated.contains_key(&mount.volume) {
+                continue;
+            }
             let (name, limits) = (&mount.volume, self.size_limits());
             let bytes = if assignment.lost_volumes.contains(name) {
                 0
@@ -363,6 +373,12 @@ impl ProcessExecutor {
 pub(crate) fn task_marks(prefix: &str, tasks: &[TaskId]) -> Vec<String> {
     let markers = |task| [format!("{prefix}{task}."), format!("{prefix}exec.{task}.")];
     tasks.iter().flat_map(markers).collect()
+}
+
+/// The same for the processes and the containers of the worker in `dir`.
+pub fn all_task_marks(dir: &Path, tasks: &[TaskId]) -> Vec<String> {
+    let prefixes = ['#', '%'].map(|kind| format!("{}{kind}", dir.display()));
+    prefixes.map(|prefix| task_marks(&prefix, tasks)).concat()
 }
 
 /// The environment variables that tell a task what it is.

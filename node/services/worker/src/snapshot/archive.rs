@@ -1,10 +1,10 @@
 //! The archive of one volume in a snapshot. All of this runs on an I/O thread.
 
 use super::spool::{Check, Spool};
-use crate::transfer::{Packer, interrupted, open_packer};
+use crate::transfer::{Packer, interrupted, open_mounted_packer, open_packer};
 use bytes::Bytes;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use worker_protocol::volume::{PART_BYTES_MAX, Progress};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -12,6 +12,8 @@ pub(super) struct Archive {
     worker_dir: PathBuf,
     name: String,
     is_lost: bool,
+    /// The mount point, if the volume is replicated.
+    pub(super) mount: Option<PathBuf>,
     source: Source,
     /// For a repeated request.
     last: (Progress, Bytes),
@@ -20,6 +22,8 @@ pub(super) struct Archive {
 enum Source {
     None,
     Spool(Spool),
+    /// A mounted image, which nobody writes to.
+    Image(Box<Packer>),
     /// The volume itself. Its archive must have the `expected` checksum of an earlier pass.
     Volume {
         packer: Box<Packer>,
@@ -34,18 +38,28 @@ impl Archive {
             worker_dir,
             name,
             is_lost,
+            mount: None,
             source: Source::None,
             last: Default::default(),
         }
     }
 
     pub(super) fn packer(&self) -> io::Result<Packer> {
-        open_packer(&self.worker_dir, &self.name, self.is_lost, 0)
+        match &self.mount {
+            Some(mount) => open_mounted_packer(mount, 0),
+            None => open_packer(&self.worker_dir, &self.name, self.is_lost, 0),
+        }
+    }
+
+    pub(super) fn read_image(&mut self, mount: &Path) -> io::Result<()> {
+        self.source = Source::Image(Box::new(open_mounted_packer(mount, 0)?));
+        Ok(())
     }
 
     pub(super) fn first_pass(&mut self, check: Check<'_>) -> io::Result<()> {
         let packer = self.packer()?;
-        let mut spool = Spool::create(&self.worker_dir.join("volumes").join(&self.name))?;
+        let local = self.worker_dir.join("volumes").join(&self.name);
+        let mut spool = Spool::create(self.mount.as_ref().unwrap_or(&local))?;
         spool.check_fits(packer, check)?;
         spool.first_pass(self.packer()?, check)?;
         self.source = Source::Spool(spool);
@@ -79,7 +93,7 @@ impl Archive {
     ) -> io::Result<()> {
         match &mut self.source {
             Source::Spool(spool) => work(spool),
-            Source::None | Source::Volume { .. } => Ok(()),
+            Source::None | Source::Image(_) | Source::Volume { .. } => Ok(()),
         }
     }
 
@@ -117,6 +131,7 @@ impl Archive {
         match &mut self.source {
             Source::None => Err(interrupted()),
             Source::Spool(spool) => Ok((spool.next_part(PART_BYTES_MAX)?, spool.has_ended())),
+            Source::Image(packer) => Ok((packer.next_part(PART_BYTES_MAX)?, packer.has_ended())),
             Source::Volume {
                 packer,
                 checksum,

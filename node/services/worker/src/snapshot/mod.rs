@@ -7,7 +7,9 @@
 //! 3. The writers are frozen, a final pass completes the copies, and the writers are thawed.
 //! 4. The client reads the copies at its own pace.
 //!
-//! A dump needs none of this: it is read twice, and must not differ.
+//! A dump needs none of this: it is read twice, and must not differ. Replicated volumes need no
+//! freeze either: the storage process makes images of them. Only together with a local volume, or
+//! if that fails, do they take the steps above.
 //!
 //! A client never holds a freeze, and sessions are only in memory.
 
@@ -17,6 +19,7 @@ mod spool;
 pub(crate) mod writers;
 
 use crate::files::size_limit::SizeLimits;
+use crate::mounts::{Hold, Images, Mounts};
 use crate::task::types::millis;
 use crate::transfer::{api_error, interrupted};
 use archive::Archive;
@@ -24,6 +27,8 @@ use base::error::{Code, Error};
 use base::sync::lock;
 use base::types::TaskId;
 use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use gate::Dirs;
 use rt::io_thread::IoThreads;
 use rt::{Clock, Env, Instant, IoThread, TaskGroup};
@@ -34,6 +39,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
+use worker_protocol::assignment::Attachment;
 use worker_protocol::volume::{Progress, Read, Snapshot};
 use writers::Writers;
 
@@ -60,12 +66,14 @@ pub(crate) struct Snapshots {
     io_threads: IoThreads,
     limits: SizeLimits,
     writers: Writers,
+    mounts: Mounts,
     sessions: Mutex<BTreeMap<u64, Arc<Session>>>,
     /// One snapshot at a time: two could have a writer in common, and would prolong each other.
     turn: tokio::sync::Mutex<()>,
 }
 
 struct Session {
+    id: u64,
     clock: Clock,
     /// The volume directory with which it began.
     first_dir: String,
@@ -76,6 +84,11 @@ struct Session {
     io_thread: IoThread,
     /// Locked only on the I/O thread.
     archives: Mutex<Archives>,
+    /// Those of its volumes that are replicated.
+    replicated: Mutex<BTreeMap<String, Attachment>>,
+    /// Their mounts, for as long as the session reads from them.
+    holds: Mutex<Vec<Arc<Hold>>>,
+    images: Mutex<Option<Images>>,
 }
 
 #[derive(Clone)]
@@ -99,6 +112,7 @@ impl Snapshots {
         tasks: &TaskGroup,
         limits: SizeLimits,
         writers: Writers,
+        mounts: Mounts,
     ) -> Arc<Self> {
         Arc::new(Snapshots {
             clock: env.clock.clone(),
@@ -106,6 +120,7 @@ impl Snapshots {
             io_threads: env.io_threads.clone(),
             limits,
             writers,
+            mounts,
             sessions: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
         })
@@ -119,6 +134,7 @@ impl Snapshots {
     pub(crate) async fn add(
         self: &Arc<Self>,
         name: String,
+        replicated: Option<Attachment>,
         request: Snapshot,
     ) -> Result<(), Error> {
         let mounted = self.limits.mount_volume(&name, 0).await;
@@ -128,12 +144,17 @@ impl Snapshots {
         } else {
             self.open(&name, request)?
         };
-        let archive = Archive::new(self.limits.dir.clone(), name.clone(), request.is_lost);
+        let mut archive = Archive::new(self.limits.dir.clone(), name.clone(), request.is_lost);
+        archive.mount = replicated.map(|_| self.mounts.path(&name));
         let adding = session.run(move |session, archives| {
             if !matches!(*session.phase.borrow(), Phase::Collecting) {
                 return Err(io::Error::other("the other export has been read already"));
             }
-            archive.packer()?;
+            if let Some(attachment) = replicated {
+                lock(&session.replicated).insert(name.clone(), attachment);
+            } else {
+                archive.packer()?;
+            }
             archives.insert(name, archive);
             Ok(())
         });
@@ -222,6 +243,7 @@ impl Snapshots {
             sessions.remove(&id);
         }
         let session = Arc::new(Session {
+            id: request.session,
             clock: self.clock.clone(),
             first_dir: dir.to_owned(),
             is_dump: request.is_dump,
@@ -230,6 +252,9 @@ impl Snapshots {
             phase: watch::Sender::new(Phase::Collecting),
             io_thread: self.io_threads.open("snapshot"),
             archives: Mutex::default(),
+            replicated: Mutex::default(),
+            holds: Mutex::default(),
+            images: Mutex::default(),
         });
         sessions.insert(request.session, Arc::clone(&session));
         self.tasks
@@ -245,6 +270,11 @@ impl Snapshots {
                 .send_replace(Phase::Failed(failure(&error, session.pause_max)));
         }
         session.release().await;
+        lock(&session.holds).clear();
+        let images = lock(&session.images).take();
+        if let Some(images) = images {
+            images.unmount().await;
+        }
         drop(session);
         self.clock.sleep(IDLE_MAX).await;
         lock(&self.sessions).remove(&id);
@@ -259,7 +289,12 @@ impl Snapshots {
                 .send_replace(Phase::Failed(api_error(&interrupted())));
             return Ok(());
         }
-        let pause_ms = self.take(session).await?;
+        let pause_ms = if self.take_images(session).await? {
+            0
+        } else {
+            self.take(session).await?
+        };
+        session.sync_mounts().await?;
         session.phase.send_replace(Phase::Ready { pause_ms });
         while !session.tidy().await? {
             if matches!(*session.phase.borrow(), Phase::Failed(_)) {
@@ -270,6 +305,42 @@ impl Snapshots {
         }
         session.phase.send_replace(Phase::Complete { pause_ms });
         Ok(())
+    }
+
+    /// Mounts the session's replicated volumes. Returns whether their images are the snapshot.
+    async fn take_images(&self, session: &Arc<Session>) -> io::Result<bool> {
+        // On the I/O thread, so that no volume is still being added.
+        let count = session.run(|_, archives| Ok(archives.len())).await?;
+        let volumes = lock(&session.replicated).clone();
+        for (name, attachment) in &volumes {
+            let hold = self.mounts.hold(name, *attachment).await?;
+            lock(&session.holds).push(Arc::new(hold));
+        }
+        if session.is_dump || volumes.is_empty() || volumes.len() < count {
+            return Ok(false);
+        }
+        // The images then also have what was written without an fsync before the backup began.
+        session.sync_mounts().await?;
+        let images = match self.mounts.mount_images(&volumes, session.id).await {
+            Ok(images) => images,
+            Err(error) => {
+                tracing::warn!(
+                    error,
+                    "no images of replicated volumes: copying their files"
+                );
+                return Ok(false);
+            }
+        };
+        let dirs = images.dirs.clone();
+        *lock(&session.images) = Some(images);
+        lock(&session.holds).clear();
+        let opening = session.run(move |_, archives| {
+            for (name, archive) in archives {
+                archive.read_image(dirs.get(name).ok_or_else(interrupted)?)?;
+            }
+            Ok(true)
+        });
+        opening.await
     }
 
     /// Takes the snapshot, and returns the pause in milliseconds.
@@ -368,7 +439,22 @@ impl Session {
         let running = self
             .io_thread
             .run(move || work(&session, &mut lock(&session.archives)));
-        running.await.map_err(io::Error::other)?
+        let holds = lock(&self.holds).clone();
+        let mut losses = FuturesUnordered::new();
+        losses.extend(holds.iter().map(|hold| hold.lost()));
+        tokio::select! {
+            biased; // A lost mount explains whatever the job has found.
+            Some(error) = losses.next() => Err(error),
+            result = running => result.map_err(io::Error::other)?,
+        }
+    }
+
+    async fn sync_mounts(&self) -> io::Result<()> {
+        let holds = lock(&self.holds).clone();
+        for hold in holds {
+            hold.sync().await?;
+        }
+        Ok(())
     }
 
     async fn for_each(

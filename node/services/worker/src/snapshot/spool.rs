@@ -14,7 +14,7 @@
 
 use crate::files::size_limit::image;
 use crate::files::space::free_and_reserve;
-use crate::files::volumes::FILES;
+use crate::files::volumes::{FILES, MOUNTS};
 use crate::transfer::{Packer, Piece};
 use rustix::fs::{Mode, OFlags, copy_file_range, ioctl_ficlone};
 use std::collections::{BTreeMap, VecDeque};
@@ -59,10 +59,14 @@ pub(super) struct Spool {
 }
 
 impl Spool {
-    /// Creates it on the file system of `volume`, but not within a size limit.
+    /// Creates it on the file system of `volume`, but not within a size limit, nor replicated.
     pub(super) fn create(volume: &Path) -> io::Result<Self> {
         let files = volume.join(FILES);
-        let (file, dir, has_reflinks) = if !image(volume).try_exists()?
+        let is_replicated = volume
+            .parent()
+            .is_some_and(|parent| parent.ends_with(MOUNTS));
+        let (file, dir, has_reflinks) = if !is_replicated
+            && !image(volume).try_exists()?
             && let Ok(file) = unnamed(&files)
         {
             let has_reflinks = ioctl_ficlone(&file, unnamed(&files)?).is_ok();

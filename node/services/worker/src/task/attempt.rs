@@ -4,7 +4,9 @@
 //! on the task, the input and the time.
 
 use crate::task::health::{HealthAction, Probe};
-use crate::task::types::{Effect, ExecutorError, Prepared, ProcessHandle, Signal, Timing};
+use crate::task::types::{
+    Effect, ExecutorError, Prepared, ProcessHandle, Signal, Timing, VolumeState,
+};
 use crate::task::{Phase, StopCause, Task, restart};
 use service::State;
 use service::spec::RestartCondition;
@@ -29,6 +31,7 @@ impl Task {
                 self.recent_failures = 0;
                 self.phase = Phase::Waiting { at_ms: now_ms };
             }
+            Err(_) if self.awaits_volumes() => self.phase = Phase::Unprepared { at_ms: now_ms },
             Err(refusal) => match restart::delay_ms(&policy, self.recent_failures) {
                 Some(delay_ms) if !refusal.is_permanent && restart::is_wanted(&policy, true) => {
                     self.recent_failures = self.recent_failures.saturating_add(1);
@@ -123,6 +126,9 @@ impl Task {
         else {
             return;
         };
+        if self.volumes == VolumeState::Frozen {
+            probe.set_suspended(true, now_ms);
+        }
         match probe.step(now_ms, health, timing.probe_ms) {
             HealthAction::Nothing => {}
             HealthAction::Check(number) => effects.push(Effect::Check {
@@ -162,6 +168,38 @@ impl Task {
         match self.check_error.as_str() {
             "" => "its health check failed".to_owned(),
             why => format!("its health check failed: {why}"),
+        }
+    }
+
+    /// A process that has lost a mount gets no grace period: it has nowhere to write, and could
+    /// only serve stale data.
+    pub(crate) fn set_volumes(
+        &mut self,
+        state: VolumeState,
+        now_ms: u64,
+        timing: &Timing,
+        effects: &mut Vec<Effect>,
+    ) {
+        let before = std::mem::replace(&mut self.volumes, state);
+        if self.message == before.message() {
+            self.message.clear();
+        }
+        if let (Phase::Running { probe, .. }, VolumeState::Frozen) = (&mut self.phase, before) {
+            probe.set_suspended(false, now_ms);
+        }
+        if !self.has_lost_mount() {
+            return;
+        }
+        if matches!(self.phase, Phase::Launching | Phase::Running { .. }) {
+            self.stop(StopCause::MountLost, now_ms, timing, effects);
+        }
+        if let Phase::Stopping {
+            kill_at_ms,
+            killed: false,
+            ..
+        } = &mut self.phase
+        {
+            *kill_at_ms = now_ms;
         }
     }
 
@@ -205,6 +243,7 @@ impl Task {
             StopCause::LeaseExpiry => self.set_message("its lease expired"),
             StopCause::Unhealthy => self.set_message(&self.unhealthy_message()),
             StopCause::WorkerShutdown => self.set_message("its worker is shutting down"),
+            StopCause::MountLost => self.set_volume_message(),
         }
         if cause.is_final() {
             self.reach(State::Stopping);
@@ -222,7 +261,9 @@ impl Task {
         let (shall_end, late) = (self.must_stop(), self.lease_stop_ms(timing) <= now_ms);
         if let Phase::Stopping { cause, .. } = &mut self.phase {
             match *cause {
-                StopCause::Unhealthy | StopCause::WorkerShutdown if shall_end => {
+                StopCause::Unhealthy | StopCause::WorkerShutdown | StopCause::MountLost
+                    if shall_end =>
+                {
                     *cause = StopCause::Requested
                 }
                 StopCause::Unhealthy if late => *cause = StopCause::LeaseExpiry,
@@ -308,6 +349,11 @@ impl Task {
             StopCause::WorkerShutdown if policy.condition == RestartCondition::Never => {
                 self.end(State::Stopped, "stopped with its worker");
             }
+            StopCause::MountLost if policy.condition == RestartCondition::Never => {
+                self.end(State::Stopped, "the mount of a replicated volume was lost");
+            }
+            // Neither the task's failure, nor a success: its last writes may be gone.
+            StopCause::MountLost => self.phase = Phase::Waiting { at_ms: now_ms },
             // Not a failure, whatever the exit code: only the worker asked it to stop.
             StopCause::WorkerShutdown => {
                 self.set_message("stopped with its worker, and starts again with it");

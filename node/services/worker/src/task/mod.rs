@@ -9,6 +9,7 @@
 //! Invariants, asserted here or checked by the properties in `tests`:
 //! - An attempt starts only after the previous one has ended.
 //! - Nothing starts once the task must stop.
+//! - A task is prepared and started only while its replicated volumes are mounted.
 //! - An attempt's number is durable before its process starts.
 //! - The process is killed `lease_margin_ms` before the permit ends.
 //! - Inputs that are late, repeated or for another attempt are ignored.
@@ -22,7 +23,7 @@ mod restart;
 pub mod types;
 
 use crate::task::health::Probe;
-use crate::task::types::{Effect, Input, NO_LEASE_NEEDED, ProcessHandle, Timing};
+use crate::task::types::{Effect, Input, NO_LEASE_NEEDED, ProcessHandle, Timing, VolumeState};
 use serde::{Deserialize, Serialize};
 use service::{Desired, Spec, State};
 use std::collections::BTreeMap;
@@ -47,6 +48,8 @@ pub(crate) enum StopCause {
     /// The worker is shutting down, and the task cannot run without it; it starts again after the
     /// worker's restart.
     WorkerShutdown,
+    /// The mount of a replicated volume is gone; the task starts again on the next one.
+    MountLost,
 }
 
 impl StopCause {
@@ -137,6 +140,8 @@ pub struct Task {
     /// Whether no attempt may begin until the worker restarts.
     #[serde(skip)]
     is_shutting_down: bool,
+    #[serde(skip)]
+    pub(crate) volumes: VolumeState,
 }
 
 impl Task {
@@ -155,6 +160,7 @@ impl Task {
             check_error: String::new(),
             permit_until_ms: 0,
             is_shutting_down: false,
+            volumes: VolumeState::default(),
         }
     }
 
@@ -166,6 +172,13 @@ impl Task {
     /// if managers have left that out. Otherwise many ended tasks would exhaust the worker.
     pub(crate) fn update(&mut self, given: Assignment) {
         if self.phase != Phase::Done {
+            for (name, own) in &mut self.assignment.replicated {
+                // A task keeps its copy of a volume, whatever becomes of the name.
+                match given.replicated.get(name) {
+                    Some(newest) if newest.group == own.group => *own = *newest,
+                    _ => own.generation = 0,
+                }
+            }
             return self.renew_secrets(given.secrets);
         }
         let own = &mut self.assignment;
@@ -201,6 +214,9 @@ impl Task {
             attempts: self.attempts,
             exit: self.exit,
             message: match self.state {
+                _ if self.is_up() && self.volumes == VolumeState::Frozen => {
+                    self.volumes.message().to_owned()
+                }
                 State::Running if self.message.is_empty() => self.warning.clone(),
                 _ => self.message.clone(),
             },
@@ -260,6 +276,19 @@ impl Task {
     /// Whether the process must end before the worker does, and still runs.
     pub fn blocks_shutdown(&self) -> bool {
         self.is_shutting_down && self.may_have_process()
+    }
+
+    /// Whether it starts no further attempt in this run of the worker.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.must_stop() || self.is_shutting_down || self.phase == Phase::Done
+    }
+
+    pub(crate) fn has_lost_mount(&self) -> bool {
+        matches!(self.volumes, VolumeState::Unmounted(_))
+    }
+
+    pub(crate) fn awaits_volumes(&self) -> bool {
+        !self.assignment.replicated.is_empty() && self.volumes != VolumeState::Mounted
     }
 
     /// Whether the task would start if it had a permit.
@@ -340,7 +369,11 @@ impl Task {
     /// When the task must be stepped next, if time alone can change anything.
     pub fn wake_ms(&self, timing: &Timing) -> Option<u64> {
         let own = match &self.phase {
-            Phase::Unprepared { .. } | Phase::Waiting { .. } if self.is_shutting_down => None,
+            Phase::Unprepared { .. } | Phase::Waiting { .. }
+                if self.is_shutting_down || self.awaits_volumes() =>
+            {
+                None
+            }
             Phase::Unprepared { at_ms } => Some(*at_ms),
             // Without a permit there is no time to wait for: the permit itself is an input.
             Phase::Waiting { at_ms } => (*at_ms < self.lease_stop_ms(timing)).then_some(*at_ms),
@@ -460,6 +493,7 @@ impl Task {
                     *kill_at_ms = kill_at_ms.saturating_add(time_ms);
                 }
             }
+            Input::Volumes(state) => self.set_volumes(state, now_ms, timing, effects),
             Input::ChecksSuspended(is_suspended) => {
                 if let Phase::Running { probe, .. } = &mut self.phase {
                     probe.set_suspended(is_suspended, now_ms);
@@ -482,6 +516,12 @@ impl Task {
                 self.end(State::Stopped, "no longer wanted");
             }
             Phase::Unprepared { .. } | Phase::Waiting { .. } if self.is_shutting_down => {}
+            Phase::Unprepared { .. } | Phase::Waiting { .. } if self.awaits_volumes() => {
+                if self.state == State::Assigned {
+                    self.reach(State::Preparing);
+                }
+                self.set_volume_message();
+            }
             Phase::Unprepared { at_ms } if *at_ms <= now_ms => {
                 self.phase = Phase::Preparing;
                 self.reach(State::Preparing);
@@ -522,6 +562,11 @@ impl Task {
         if self.state.may_become(state) {
             self.state = state;
         }
+    }
+
+    pub(crate) fn set_volume_message(&mut self) {
+        let volumes = self.volumes.clone();
+        self.set_message(volumes.message());
     }
 
     /// Sets the message, cut to its maximum length.

@@ -89,6 +89,31 @@ pub enum Signal {
     Kill,
 }
 
+/// The state of a task's replicated volumes, from best to worst.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum VolumeState {
+    /// All are mounted, and their devices know the task. Only now may an attempt start.
+    Mounted,
+    /// A running process may go on.
+    #[default]
+    Pending,
+    /// A device has no lease, and has frozen the task.
+    Frozen,
+    /// A running process has lost its files. With the message, if something has failed.
+    Unmounted(Option<String>),
+}
+
+impl VolumeState {
+    /// Why a task does not run.
+    pub(crate) fn message(&self) -> &str {
+        match self {
+            VolumeState::Frozen => "paused until its replicated volumes have a quorum",
+            VolumeState::Unmounted(Some(message)) => message,
+            _ => "waiting for its replicated volumes",
+        }
+    }
+}
+
 /// An event for one task.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input {
@@ -127,6 +152,7 @@ pub enum Input {
         /// The error is the reason; it may be empty.
         result: Result<(), String>,
     },
+    Volumes(VolumeState),
     /// Whether a snapshot suspends the health checks, because they would fail on frozen tasks.
     ChecksSuspended(bool),
     /// The task was frozen for this time, which does not count towards its stop grace period. The

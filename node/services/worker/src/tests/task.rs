@@ -2,7 +2,9 @@
 
 use super::{assignment, checked, timing, writer};
 use crate::task::Task;
-use crate::task::types::{Effect, ExecutorError, Input, NO_LEASE_NEEDED, ProcessHandle, Signal};
+use crate::task::types::{
+    Effect, ExecutorError, Input, NO_LEASE_NEEDED, ProcessHandle, Signal, VolumeState,
+};
 use service::spec::{RestartCondition, StopSignal};
 use service::{Desired, Spec, State};
 use worker_protocol::report::Exit;
@@ -473,4 +475,53 @@ fn a_stop_request_also_ends_a_task_during_a_shutdown() {
     task.step(Input::Desired(Desired::Stop));
     task.exited(0);
     assert_eq!(task.state(), State::Stopped);
+}
+
+/// A task that runs on a replicated volume.
+fn replicated(spec: Spec) -> TestTask {
+    let mut task = TestTask::new(spec);
+    let volumes = &mut task.task.assignment.replicated;
+    volumes.insert("data".to_owned(), Default::default());
+    let until_ms = NO_LEASE_NEEDED;
+    assert!(
+        !task
+            .step(Input::Permit { until_ms })
+            .contains(&Effect::Prepare)
+    );
+    assert_eq!(task.task.wake_ms(&timing()), None);
+    assert!(
+        task.step(Input::Volumes(VolumeState::Mounted))
+            .contains(&Effect::Prepare)
+    );
+    task.step(Input::Prepared(Ok(Default::default())));
+    task.started();
+    task
+}
+
+#[test]
+fn a_lost_mount_kills_the_task_and_is_neither_a_failure_nor_a_success() {
+    let mut spec = Spec::new("job", &["job"]);
+    (spec.restart.condition, spec.restart.attempts_max) = (RestartCondition::OnFailure, 1);
+    let mut task = replicated(spec);
+    for (attempt, code) in [(1, 1), (2, 1), (3, 0)] {
+        let effects = task.step(Input::Volumes(VolumeState::Unmounted(None)));
+        assert_eq!(signals(&effects).last(), Some(&Signal::Kill));
+        task.exited(code);
+        task.step(Input::Volumes(VolumeState::Pending));
+        assert_eq!(task.task.attempts(), attempt);
+        task.step(Input::Volumes(VolumeState::Mounted));
+        assert_eq!(task.task.attempts(), attempt + 1);
+        task.started();
+    }
+}
+
+#[test]
+fn a_task_without_a_quorum_does_not_become_unhealthy() {
+    let mut task = replicated(checked());
+    task.step(Input::Volumes(VolumeState::Frozen));
+    assert!(task.task.observation().message.contains("quorum"));
+    task.now_ms += 600_000;
+    assert!(task.step(Input::Tick).is_empty());
+    assert!(signals(&task.step(Input::Volumes(VolumeState::Mounted))).is_empty());
+    assert_eq!(task.task.observation().message, "");
 }

@@ -1,7 +1,8 @@
 //! Reads, writes and deletes the copies of volumes for managers ([`worker_protocol::volume`]).
 //!
 //! One loop serves all requests, one at a time. A new copy is unpacked beside the place of its
-//! files, and gets their name when it is durable. Sessions are only in memory.
+//! files, and gets their name when it is durable. Sessions are only in memory. Replicated
+//! volumes and each `checksum` get a `dedicated` loop instead.
 //!
 //! `pack` and `unpack` convert between a directory and a tar archive, part by part. The library's
 //! reader and writer would each block a thread for a whole archive, so only its headers are used.
@@ -12,6 +13,8 @@
     reason = "volume directories; runs on an I/O thread"
 )]
 
+mod checksum;
+mod dedicated;
 mod destination;
 #[cfg(test)]
 mod hostile_tests;
@@ -24,17 +27,21 @@ mod unpack;
 
 use crate::files::size_limit::{SizeLimits, image};
 use crate::files::space::shortages;
-use crate::files::volumes::{self, CLOSED_MODE, FILES, IMPORTED};
+use crate::files::volumes::{self, CLOSED_MODE, FILES, IMPORTED, MOUNTS};
+use crate::mounts::Mounts;
 use crate::tree;
 use base::error::{Code, Error};
+use base::sync::lock;
 use bytes::Bytes;
+use dedicated::Dedicated;
 pub(crate) use pack::{Packer, Piece};
-use rt::{Clock, TaskGroup};
+use rt::{Clock, Env, TaskGroup};
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use unpack::Unpacker;
@@ -54,26 +61,63 @@ type Job = (Request, Bytes, oneshot::Sender<io::Result<Answer>>);
 /// A handle for requests to the loop.
 pub(crate) struct Transfers {
     jobs: mpsc::Sender<Job>,
-    clock: Clock,
+    /// By directory name.
+    dedicated: Mutex<BTreeMap<String, mpsc::Sender<Job>>>,
+    env: Env,
+    tasks: TaskGroup,
+    limits: SizeLimits,
+    mounts: Mounts,
 }
 
 impl Transfers {
-    pub(crate) fn start(tasks: &TaskGroup, clock: Clock, limits: SizeLimits) -> Self {
+    pub(crate) fn start(env: &Env, tasks: &TaskGroup, limits: SizeLimits, mounts: Mounts) -> Self {
         let (jobs, queue) = mpsc::channel(QUEUE_LEN_MAX);
-        tasks.spawn(serve(queue, clock.clone(), limits));
-        Transfers { jobs, clock }
+        tasks.spawn(serve(queue, env.clock.clone(), limits.clone()));
+        Transfers {
+            jobs,
+            dedicated: Mutex::default(),
+            env: env.clone(),
+            tasks: tasks.clone(),
+            limits,
+            mounts,
+        }
     }
 
     pub(crate) async fn run(&self, request: Request, part: Bytes) -> Result<Answer, Error> {
         let busy = || Error::new(Code::Overloaded, "the worker's disk is busy");
         let (reply, answer) = oneshot::channel();
-        self.jobs
+        self.queue_for(&request)
             .try_send((request, part, reply))
             .map_err(|_| busy())?;
-        let Ok(Ok(result)) = self.clock.timeout(WAIT_MAX, answer).await else {
+        let Ok(Ok(result)) = self.env.clock.timeout(WAIT_MAX, answer).await else {
             return Err(busy());
         };
         result.map_err(|error| api_error(&error))
+    }
+
+    fn queue_for(&self, request: &Request) -> mpsc::Sender<Job> {
+        if request.replicated.is_none() && !matches!(request.action, Action::Checksum { .. }) {
+            return self.jobs.clone();
+        }
+        let mut queues = lock(&self.dedicated);
+        queues.retain(|_, jobs| !jobs.is_closed());
+        let jobs = queues.entry(request.dir.clone()).or_insert_with(|| {
+            let (jobs, queue) = mpsc::channel(QUEUE_LEN_MAX);
+            let io_thread = self.env.io_threads.open("volume");
+            let dedicated = Dedicated {
+                clock: self.env.clock.clone(),
+                mounts: self.mounts.clone(),
+                limits: SizeLimits {
+                    io_thread,
+                    ..self.limits.clone()
+                },
+                hold: None,
+                copies: Copies::default(),
+            };
+            self.tasks.spawn(dedicated.serve(queue));
+            jobs
+        });
+        jobs.clone()
     }
 }
 
@@ -95,8 +139,7 @@ pub(crate) fn open_packer(
 ) -> io::Result<Packer> {
     let volume = dir.join("volumes").join(name);
     if volumes::exists(dir, name)? {
-        let imported = unless_missing(fs::read(volume.join(IMPORTED)))?;
-        Packer::new(&volume.join(FILES), &imported, now_ms)
+        pack(&volume, now_ms)
     } else if is_lost {
         Err(io::Error::other(
             "the files were lost with the worker's disk",
@@ -106,12 +149,33 @@ pub(crate) fn open_packer(
     }
 }
 
+/// Begins an archive of a replicated volume, or of its image, which is mounted at `volume`.
+pub(crate) fn open_mounted_packer(volume: &Path, now_ms: u64) -> io::Result<Packer> {
+    if volume.join(FILES).try_exists()? {
+        pack(volume, now_ms)
+    } else {
+        fs::metadata(volume).map(|_| Packer::empty())
+    }
+}
+
+fn pack(volume: &Path, now_ms: u64) -> io::Result<Packer> {
+    let imported = unless_missing(fs::read(volume.join(IMPORTED)))?;
+    Packer::new(&volume.join(FILES), &imported, now_ms)
+}
+
 async fn serve(mut queue: mpsc::Receiver<Job>, clock: Clock, limits: SizeLimits) {
     let mut copies = Copies {
         dir: limits.dir.clone(),
         ..Copies::default()
     };
-    while let Some((Request { dir: name, action }, part, reply)) = queue.recv().await {
+    while let Some((
+        Request {
+            dir: name, action, ..
+        },
+        part,
+        reply,
+    )) = queue.recv().await
+    {
         if reply.is_closed() {
             continue;
         }
@@ -123,16 +187,17 @@ async fn serve(mut queue: mpsc::Receiver<Job>, clock: Clock, limits: SizeLimits)
                 limits.mount_volume(&name, write.size_bytes).await
             }
             Action::Delete => limits.unmount_volume(&name).await,
-            Action::Read(_) | Action::Write(_) | Action::Snapshot(_) | Action::SuspendChecks => {
-                Ok(())
-            }
+            _ => Ok(()),
         };
         let now_ms = clock.wall_ms();
         let working = limits.io_thread.run(move || {
             let result = prepared.and_then(|()| match action {
                 Action::Read(read) => copies.read(&name, read, now_ms),
                 Action::Write(write) => Ok((copies.write(&name, write, &part)?, Bytes::new())),
-                Action::Snapshot(_) | Action::SuspendChecks => Err(ErrorKind::Unsupported.into()), // See `snapshot`.
+                // See `snapshot` and `dedicated`.
+                Action::Snapshot(_) | Action::SuspendChecks | Action::Checksum { .. } => {
+                    Err(ErrorKind::Unsupported.into())
+                }
                 Action::Delete => copies
                     .delete(&name)
                     .map(|()| (Progress::COMPLETE, Bytes::new())),
@@ -151,6 +216,8 @@ async fn serve(mut queue: mpsc::Receiver<Job>, clock: Clock, limits: SizeLimits)
 struct Copies {
     /// The worker's directory.
     dir: PathBuf,
+    /// Replicated copies have no records on this disk, and the caller mounts and syncs them.
+    is_replicated: bool,
     /// The first one is the next to be dropped.
     exports: VecDeque<Export>,
     /// The session of each incomplete copy. An error stays: a part may be half written, and a sync
@@ -167,7 +234,24 @@ struct Export {
 
 impl Copies {
     fn volume(&self, name: &str) -> PathBuf {
-        self.dir.join("volumes").join(name)
+        self.parent().join(name)
+    }
+
+    fn parent(&self) -> PathBuf {
+        let parent = if self.is_replicated {
+            MOUNTS
+        } else {
+            "volumes"
+        };
+        self.dir.join(parent)
+    }
+
+    fn exists(&self, name: &str) -> io::Result<bool> {
+        if self.is_replicated {
+            self.volume(name).join(FILES).try_exists()
+        } else {
+            volumes::exists(&self.dir, name)
+        }
     }
 
     fn read(&mut self, name: &str, read: Read, now_ms: u64) -> io::Result<Answer> {
@@ -200,7 +284,11 @@ impl Copies {
     }
 
     fn begin_export(&self, name: &str, read: Read, now_ms: u64) -> io::Result<Export> {
-        let packer = open_packer(&self.dir, name, read.is_lost, now_ms)?;
+        let packer = if self.is_replicated {
+            open_mounted_packer(&self.volume(name), now_ms)?
+        } else {
+            open_packer(&self.dir, name, read.is_lost, now_ms)?
+        };
         Ok(Export {
             name: name.to_owned(),
             session: read.session,
@@ -213,7 +301,7 @@ impl Copies {
         let volume = self.volume(name);
         let import = match self.imports.remove(name) {
             Some((session, import)) if session == write.session || import.is_err() => import,
-            _ if volumes::exists(&self.dir, name)? => return self.confirm(name),
+            _ if self.exists(name)? => return self.confirm(name),
             _ => begin_import(&volume),
         };
         let import = import.and_then(|mut unpacker| {
@@ -243,7 +331,7 @@ impl Copies {
 
     /// A copy has its files. The process that has renamed them may have ended before the sync.
     fn confirm(&self, name: &str) -> io::Result<Progress> {
-        if !self.dir.join(volumes::RECORDS).join(name).try_exists()? {
+        if !self.is_replicated && !self.dir.join(volumes::RECORDS).join(name).try_exists()? {
             File::open(self.volume(name))?.sync_all()?;
             volumes::record(&self.dir, name)?;
         }
@@ -252,7 +340,7 @@ impl Copies {
 
     /// A new copy must not take the last space of running tasks.
     fn check_space(&self) -> io::Result<()> {
-        match shortages(&self.dir.join("volumes")).first() {
+        match shortages(&self.parent()).first() {
             Some(free) => Err(io::Error::other(format!(
                 "the worker's disk has only {free} left"
             ))),

@@ -1,0 +1,102 @@
+//! The interface between a worker and the processes that provide replicated volumes.
+
+use base::types::{GroupId, TaskId};
+use cluster_types::storage::{DesiredState, StorageReport};
+use rt::Stream;
+use rt::net::BoxFuture;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The error is one sentence for people.
+pub type Outcome<T> = BoxFuture<'static, Result<T, String>>;
+
+/// The machine, and the control protocol of its storage process.
+pub trait Mounter: Send + Sync {
+    fn host(&self) -> &dyn Host;
+
+    /// Passes on the desired state, if there is one, and with it whether peers may do without TLS.
+    /// Returns the current report.
+    fn sync_storage<'a>(
+        &self,
+        control: &'a mut Stream,
+        desired: Option<&'a DesiredState>,
+        allows_plaintext: bool,
+    ) -> BoxFuture<'a, Result<StorageReport, String>>;
+
+    /// Makes plain images of the local replicas at one point in time, in the order of `groups`.
+    /// They are deleted when `control` closes.
+    fn copy_images<'a>(
+        &self,
+        control: &'a mut Stream,
+        groups: &'a [GroupId],
+    ) -> BoxFuture<'a, Result<Vec<PathBuf>, String>>;
+}
+
+/// Processes and the kernel, real or simulated. It makes no decisions.
+pub trait Host: Send + Sync {
+    /// Why this machine cannot have replicated volumes.
+    fn missing_prerequisite(&self) -> Option<String>;
+
+    /// Whether a storage process has ever run here.
+    fn has_storage(&self) -> bool;
+
+    /// Starts the storage process unless it runs, and returns the address of its control socket.
+    /// The process outlives the worker.
+    fn start_storage(&self) -> Outcome<(rt::Net, String)>;
+
+    /// Takes a bounded time.
+    fn stop_storage(&self) -> BoxFuture<'static, ()>;
+
+    /// Starts a device process, which attaches, formats and mounts the volume by itself.
+    fn start_device(&self, config: DeviceConfig) -> Outcome<Arc<dyn Device>>;
+
+    /// The device processes of earlier runs of the worker. Clears the mounts of dead ones.
+    fn devices(&self) -> Outcome<Vec<Arc<dyn Device>>>;
+
+    /// Creates `dir`, and mounts a temporary plain image there.
+    fn mount_image(&self, image: PathBuf, dir: PathBuf) -> Outcome<()>;
+
+    /// Also removes `dir`. Succeeds if nothing is mounted.
+    fn unmount_image(&self, dir: PathBuf) -> Outcome<()>;
+}
+
+/// A device process: one mount of one volume. Dropping the handle does not affect it.
+pub trait Device: Send + Sync {
+    fn config(&self) -> DeviceConfig;
+
+    fn state(&self) -> watch::Receiver<DeviceState>;
+
+    /// Replaces the tasks that it freezes without a lease, and kills when it ends.
+    fn set_tasks(&self, tasks: Vec<TaskId>) -> Outcome<()>;
+
+    /// Succeeds only if everything that was written to this mount is committed.
+    fn sync(&self) -> Outcome<()>;
+
+    /// Unmounts, flushes, gives up the lease and exits. Waits while there is no quorum.
+    fn detach(&self) -> Outcome<()>;
+
+    /// Fails all I/O, ends the process and clears its mount. Idempotent, and takes a bounded time.
+    fn abort(&self) -> BoxFuture<'static, ()>;
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceConfig {
+    pub group: GroupId,
+    pub generation: u64,
+    /// The volume grows to at least this size before it is mounted.
+    pub size_bytes: u64,
+    /// The mount point.
+    pub dir: PathBuf,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeviceState {
+    Attaching,
+    Mounted,
+    /// Mounted, but without a lease.
+    Frozen,
+    /// Final, with the reason.
+    Ended(String),
+}
