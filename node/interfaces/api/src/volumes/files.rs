@@ -5,14 +5,14 @@ use crate::services::logs::{self, Clusters, WorkerRequest};
 use api_types::exec::INCARNATION_HEADER;
 use base::error::{Code, Error};
 use base::sync::lock;
-use base::types::WorkerId;
+use base::types::{TaskId, WorkerId};
 use bytes::Bytes;
 use fleet::Fleet;
 use rand_core::RngCore;
 use scheduler::model::{Status, Transfer, Volume};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use worker_protocol::assignment::volume_dir;
+use worker_protocol::assignment::{Attachment, volume_dir};
 use worker_protocol::volume::{
     ARCHIVE_END, Action, PATH, Progress, Read, Request, Snapshot, Write, decode, encode,
 };
@@ -34,10 +34,7 @@ pub(super) async fn add_to_snapshot(
     let Some(worker) = volume.worker.filter(|_| volume.copy.is_some()) else {
         return Ok(());
     };
-    let request = Request {
-        dir: volume_dir(&volume.name, volume.copy),
-        action: Action::Snapshot(snapshot),
-    };
+    let request = for_volume(fleet, volume, Action::Snapshot(snapshot))?;
     match ask(api, fleet, worker, &request, b"").await {
         // The worker cannot decode the action.
         Err(error) if error.code == Code::InvalidArgument => {
@@ -83,6 +80,7 @@ pub(super) async fn suspend_checks(api: &Api, fleet: &Fleet, volume: &Volume) {
     let request = &Request {
         dir: volume_dir(&volume.name, volume.copy),
         action: Action::SuspendChecks,
+        replicated: None,
     };
     let asking = futures::future::join_all(checked.into_iter().map(|(worker, tasks)| async move {
         ask(api, fleet, worker, request, &base::records::write(&tasks)).await
@@ -106,13 +104,11 @@ pub(super) async fn read(
         };
         return Ok((progress, ARCHIVE_END.into()));
     };
-    let request = Request {
-        dir: volume_dir(&volume.name, volume.copy),
-        action: Action::Read(Read {
-            is_lost: volume.is_lost,
-            ..read
-        }),
+    let read = Read {
+        is_lost: volume.is_lost,
+        ..read
     };
+    let request = for_volume(fleet, volume, Action::Read(read))?;
     ask(api, fleet, worker, &request, b"").await
 }
 
@@ -124,13 +120,11 @@ pub(super) async fn write(
     write: Write,
     part: &[u8],
 ) -> Result<Progress, Error> {
-    let request = Request {
-        dir: volume_dir(name, Some(transfer.copy)),
-        action: Action::Write(Write {
-            size_bytes: transfer.size_bytes,
-            ..write
-        }),
-    };
+    let action = Action::Write(Write {
+        size_bytes: transfer.size_bytes,
+        ..write
+    });
+    let request = for_transfer(fleet, name, transfer, action)?;
     let (progress, _) = ask(api, fleet, transfer.to, &request, part).await?;
     let end = write.offset.saturating_add(part.len() as u64);
     if !progress.is_complete && (write.is_last || progress.offset < end) {
@@ -141,6 +135,43 @@ pub(super) async fn write(
         return Err(Error::new(Code::NotFound, message).hint("it may have restarted: begin again"));
     }
     Ok(progress)
+}
+
+/// A request about the current copy of a volume.
+pub(super) fn for_volume(fleet: &Fleet, volume: &Volume, action: Action) -> Result<Request, Error> {
+    let replicated = volume.copy.filter(|_| volume.is_replicated);
+    Ok(Request {
+        dir: volume_dir(&volume.name, volume.copy),
+        action,
+        replicated: replicated
+            .map(|copy| attachment(fleet, &volume.name, copy))
+            .transpose()?,
+    })
+}
+
+/// A request about the new copy of the volume `name`.
+pub(super) fn for_transfer(
+    fleet: &Fleet,
+    name: &str,
+    transfer: Transfer,
+    action: Action,
+) -> Result<Request, Error> {
+    let replicated = transfer
+        .is_replicated
+        .then(|| attachment(fleet, name, transfer.copy));
+    Ok(Request {
+        dir: volume_dir(name, Some(transfer.copy)),
+        action,
+        replicated: replicated.transpose()?,
+    })
+}
+
+/// Without it, the worker would use an empty local directory.
+fn attachment(fleet: &Fleet, name: &str, copy: TaskId) -> Result<Attachment, Error> {
+    fleet.attachment(name, copy).ok_or_else(|| {
+        let message = format!("the replicas of volume {name} are not placed yet");
+        Error::new(Code::Overloaded, message)
+    })
 }
 
 pub(super) fn check_ready(fleet: &Fleet, worker: WorkerId) -> Result<(), Error> {

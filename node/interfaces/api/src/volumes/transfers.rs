@@ -8,6 +8,7 @@ use super::files::{self, check_ready};
 use crate::Api;
 use base::error::{Code, Error};
 use base::types::{Role, TaskId, WorkerId};
+use bytes::Bytes;
 use fleet::{Command, Fleet};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -122,6 +123,7 @@ async fn delete(api: &Api, worker: WorkerId) {
         let request = Request {
             dir: dir.clone(),
             action: Action::Delete,
+            replicated: None,
         };
         match files::ask(api, &cluster.fleet, worker, &request, b"").await {
             Ok((progress, _)) if !progress.is_complete => {}
@@ -226,9 +228,43 @@ impl Work<'_> {
             let (progress, part) = read(write.offset, false).await?;
             write.is_last = progress.is_complete;
             if self.write(write, &part).await?.is_complete {
-                return Ok(());
+                return self.verify(session).await;
             }
             write.offset += part.len() as u64;
+        }
+    }
+
+    /// A conversion deletes the original only after the new copy was read back and found equal.
+    async fn verify(&self, session: u64) -> Result<(), Error> {
+        let (volume, transfer) = (&self.volume, self.transfer);
+        let is_needed = volume.copy.is_some() && (volume.is_replicated || transfer.is_replicated);
+        let Some(from) = volume.worker.filter(|_| is_needed) else {
+            return Ok(());
+        };
+        let action = Action::Checksum { session };
+        let old = files::for_volume(&self.fleet()?, volume, action)?;
+        let new = files::for_transfer(&self.fleet()?, &volume.name, transfer, action)?;
+        let both =
+            futures::future::try_join(self.checksum(from, &old), self.checksum(transfer.to, &new));
+        let (expected, found) = both.await?;
+        if expected != found {
+            let message = "the new copy differs from the original: check the worker's disk, and that only tasks write to the volume";
+            return Err(Error::new(Code::Conflict, message));
+        }
+        Ok(())
+    }
+
+    /// The worker is busy until it has read all files, however long that takes.
+    async fn checksum(&self, worker: WorkerId, request: &Request) -> Result<Bytes, Error> {
+        let api = self.api;
+        loop {
+            let asking = self.repeat(move |fleet| async move {
+                files::ask(api, &fleet, worker, request, b"").await
+            });
+            match asking.await {
+                Err(error) if error.code == Code::Overloaded => {}
+                ended => return ended.map(|(_, checksum)| checksum),
+            }
         }
     }
 
