@@ -168,14 +168,8 @@ async fn serve(mut queue: mpsc::Receiver<Job>, clock: Clock, limits: SizeLimits)
         dir: limits.dir.clone(),
         ..Copies::default()
     };
-    while let Some((
-        Request {
-            dir: name, action, ..
-        },
-        part,
-        reply,
-    )) = queue.recv().await
-    {
+    while let Some((request, part, reply)) = queue.recv().await {
+        let (name, action) = (request.dir, request.action);
         if reply.is_closed() {
             continue;
         }
