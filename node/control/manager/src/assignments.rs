@@ -8,7 +8,7 @@ use service::{Desired, Spec};
 use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use worker_protocol::assignment::{Assignment, Assignments, Pull, SealedSecret};
+use worker_protocol::assignment::{Assignment, Assignments, Attachment, Pull, SealedSecret};
 use worker_protocol::preparation::{PreparationId, PreparationRequest, Preparations};
 
 /// Total size of the specifications that a worker gets for ended tasks, bytes. Further ended tasks
@@ -135,10 +135,14 @@ fn request(fleet: &Fleet, service: &Service, known: &Preparation) -> Option<Prep
         };
         let mut future = assignment(fleet, &future, false).ok()?;
         future.secrets = spec.secret_names().map(unsealed).collect();
-        // A new volume gets its directory only with its first task.
+        future.replicated.clear();
+        // A new volume gets its directory only with its first task. The old task has a replicated
+        // one attached.
         Arc::make_mut(&mut future.spec).volumes.retain(|mount| {
             let volume = fleet.view.volumes.get(&mount.volume);
-            volume.is_some_and(|volume| volume.copy.is_some() && volume.worker == key.worker)
+            volume.is_some_and(|volume| {
+                volume.copy.is_some() && volume.worker == key.worker && !volume.is_replicated
+            })
         });
         task = Some(future);
     }
@@ -206,13 +210,28 @@ fn assignment(fleet: &Fleet, task: &Task, is_name_only: bool) -> Result<Assignme
         spec: Arc::clone(&spec),
         secrets: BTreeMap::new(), // Added, sealed, when the assignments are sent.
         lost_volumes: names.clone().filter(is_lost).collect(),
-        replicated: Default::default(),
+        replicated: attachments(fleet, task),
         ports: Vec::new(),
         container: None,
         volumes: names
             .filter_map(|name| first(&name).map(|first| (name, first)))
             .collect(),
     })
+}
+
+/// Only the writer learns the generation. With it, a former one could take the volume back.
+fn attachments(fleet: &Fleet, task: &Task) -> BTreeMap<String, Attachment> {
+    let mounts = task.volumes.iter().filter(|mount| mount.replicated);
+    let attachments = mounts.map(|mount| {
+        let volume = fleet.view.volumes.get(&mount.volume);
+        let found = volume.and_then(|volume| fleet.attachment(&volume.name, volume.copy?));
+        let mut attachment = found.unwrap_or_default();
+        if volume.is_none_or(|volume| volume.worker != task.worker) {
+            attachment.generation = 0;
+        }
+        (mount.volume.clone(), attachment)
+    });
+    attachments.collect()
 }
 
 fn registration_ended(message: String) -> Error {

@@ -358,11 +358,13 @@ impl LeaderState {
         if !self.has_level_0_2() {
             (reports.is_shutting_down, reports.preparations) = (false, Vec::new());
             reports.addresses.clear();
+            reports.storage = None;
         }
         let known = self.cluster.fleet.view.workers.get(&reports.worker);
         let needs_entry = !reports.reports.is_empty()
             || !reports.preparations.is_empty()
             || !reports.addresses.is_empty()
+            || reports.storage.is_some()
             || reports.is_shutting_down && known.is_some_and(|known| known.shutdown_ms.is_none());
         match registration::registered_worker(&self.cluster, reports.worker, reports.epoch) {
             Ok(note) if note.incarnation == reports.incarnation && needs_entry => {}

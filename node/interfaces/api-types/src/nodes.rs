@@ -53,6 +53,9 @@ pub struct WorkerInfo {
     pub platform: String,
     /// True if the worker can run container images.
     pub containers: bool,
+    /// A replicated volume that would lose its quorum if this machine were restarted now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needed_by_volume: Option<String>,
     pub labels: BTreeMap<String, String>,
     pub capacity: Amounts,
     /// Resources reserved by tasks.

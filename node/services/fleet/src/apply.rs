@@ -3,7 +3,8 @@
 //! Map: `services` with `service_size`, `workers` with `register`, `plan`, `volumes`, `secrets`,
 //! `traffic` and `breakers`, each with its commands; `standby`, what a site does to its services;
 //! `acme`; `transfers`, moves and imports of volumes; `stacks`, ownership; `events`; `invariants`,
-//! what no command may do; `preparations`, what workers get ready in advance; `floating_ips`.
+//! what no command may do; `preparations`, what workers get ready in advance; `floating_ips`;
+//! `replication`, `replica_sets` and `storage`, replicated volumes.
 
 mod acme;
 mod breakers;
@@ -13,11 +14,14 @@ mod invariants;
 mod plan;
 mod preparations;
 mod register;
+mod replica_sets;
+mod replication;
 mod secrets;
 mod service_size;
 mod services;
 mod stacks;
 mod standby;
+mod storage;
 mod traffic;
 mod transfers;
 mod volumes;
@@ -121,6 +125,14 @@ impl Fleet {
                 worker,
                 replace,
             } => self.import_volume(name, worker.as_deref(), *replace, at),
+            Command::VolumeConvert {
+                name,
+                replicated,
+                size_bytes,
+            } => self.convert_volume(name, *replicated, *size_bytes, at),
+            Command::VolumePromote { name, worker } => {
+                self.promote_replica(name, worker.as_deref(), at)
+            }
             Command::VolumeCopied { copy } => self.finish_transfer(*copy, at),
             Command::VolumeCancel { copy, reason } => self.cancel_transfer(*copy, reason, at),
             Command::VolumeDeleted { worker, dir } => Ok(self.forget_discarded(*worker, dir)),
@@ -140,6 +152,7 @@ impl Fleet {
         };
         if result.is_ok() {
             self.choose_holders(command, at);
+            self.reconcile_replicas(command, at);
         }
         if let Some(before) = &before {
             self.check_transition(before, command, at);

@@ -177,12 +177,26 @@ pub enum Command {
     /// Services that still use the name start with an empty volume elsewhere.
     VolumeRemove { name: String },
     /// Stops the tasks of a volume, and begins to copy it and the volumes that are joined with it.
+    /// A replicated volume moves without a copy, and grows without a stop.
     VolumeMove {
         name: String,
         /// None: its own.
         worker: Option<String>,
         /// None: unchanged.
         size_bytes: Option<u64>,
+    },
+    /// Stops the tasks of a volume, and begins to copy it into a replicated or a local one.
+    VolumeConvert {
+        name: String,
+        replicated: bool,
+        /// None: what its services ask for.
+        size_bytes: Option<u64>,
+    },
+    /// Makes a replica the only voter of a volume whose quorum was removed or wiped.
+    VolumePromote {
+        name: String,
+        /// None: the only one that is left.
+        worker: Option<String>,
     },
     /// Begins a copy whose files a client sends. Creates the volume if necessary.
     VolumeImport {
@@ -281,6 +295,8 @@ enum HasNewFields {
     WorkerRegister,
     WorkerReachability,
     VolumeCreate,
+    VolumeConvert,
+    VolumePromote,
     SecretPut,
 }
 
@@ -313,6 +329,7 @@ impl Command {
                 | Command::ServiceRemove { .. }
                 | Command::VolumeCopied { .. }
                 | Command::VolumeCancel { .. }
+                | Command::VolumePromote { .. }
                 | Command::VolumeRemove { .. }
                 | Command::VolumeDeleted { .. }
                 | Command::SecretRemove { .. }
@@ -332,7 +349,9 @@ impl Command {
                     kind:
                         HasNewFields::BalancerSet
                         | HasNewFields::FloatingIpAdd
-                        | HasNewFields::FloatingIpRemove,
+                        | HasNewFields::FloatingIpRemove
+                        | HasNewFields::VolumeConvert
+                        | HasNewFields::VolumePromote,
                     ..
                 }
                 | NewFields {
@@ -359,6 +378,7 @@ impl Command {
                 | Command::VolumeCreate { .. }
                 | Command::VolumeRemove { .. }
                 | Command::VolumeMove { .. }
+                | Command::VolumeConvert { .. }
                 | Command::VolumeImport { .. }
                 | Command::SecretPut { .. }
                 | Command::SecretRemove { .. }
@@ -372,6 +392,7 @@ impl Command {
             Command::VolumeCreate { .. }
                 | Command::VolumeRemove { .. }
                 | Command::VolumeMove { .. }
+                | Command::VolumeConvert { .. }
                 | Command::VolumeImport { .. }
         );
         self.changes_data() && !is_local

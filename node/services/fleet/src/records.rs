@@ -19,6 +19,8 @@ const VOLUME: u8 = 0x65;
 const SECRET: u8 = 0x68;
 const REMOVED: u8 = 0x6a;
 const FLOATING_IP: u8 = 0x76;
+/// The id of a worker, or the id of a copy and the name of its volume.
+const STORAGE: u8 = 0x77;
 const ACME: u8 = 0x7c;
 const SWITCHES: u8 = 0x7d;
 
@@ -33,6 +35,8 @@ pub enum Key {
     /// A worker with its `WorkerDetails`.
     Worker(WorkerId),
     Volume(String),
+    ReplicaSet(String, TaskId),
+    Storage(WorkerId),
     Secret(String),
     Removed(WorkerId),
     FloatingIp(IpAddr),
@@ -87,6 +91,18 @@ impl Fleet {
                 self.insert_spec(key, Arc::new(record.read()?));
             }
             (VOLUME, _) => _ = self.view.volumes.insert(record.name()?, record.read()?),
+            (STORAGE, 8) => {
+                _ = self
+                    .view
+                    .storage
+                    .insert(WorkerId(record.id()), record.read()?)
+            }
+            (STORAGE, _) => {
+                let set: scheduler::replicas::ReplicaSet = record.read()?;
+                self.view
+                    .replica_sets
+                    .insert((set.volume.clone(), set.copy), set);
+            }
             (SECRET, _) => {
                 let name = record.name()?;
                 self.secrets.insert(name.clone(), record.read()?);
@@ -135,6 +151,17 @@ impl Fleet {
                 Key::Volume(name) => (
                     key(VOLUME, &[], name.as_bytes()),
                     self.view.volumes.get(name).map(write),
+                ),
+                Key::ReplicaSet(name, copy) => (
+                    key(STORAGE, &[copy.0], name.as_bytes()),
+                    self.view
+                        .replica_sets
+                        .get(&(name.clone(), *copy))
+                        .map(write),
+                ),
+                Key::Storage(id) => (
+                    key(STORAGE, &[id.0], &[]),
+                    self.view.storage.get(id).map(write),
                 ),
                 Key::Secret(name) => (
                     key(SECRET, &[], name.as_bytes()),

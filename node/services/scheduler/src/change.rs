@@ -24,7 +24,7 @@ pub enum Change {
         /// Consecutive failures before it.
         failures: u32,
     },
-    /// Assigns a pending task to a worker. Volumes without a worker are placed there.
+    /// Assigns a pending task to a worker. New and replicated volumes are placed there.
     Assign {
         task: TaskId,
         worker: WorkerId,
@@ -85,6 +85,12 @@ pub enum Change {
         version: u64,
         error: String,
     },
+    /// A storage process has been down for so long that its replicas are rebuilt elsewhere.
+    GiveUpReplicas {
+        worker: WorkerId,
+        /// Ignored for any other outage.
+        since_ms: u64,
+    },
 }
 
 /// The result of a pass.
@@ -114,6 +120,7 @@ impl Change {
             | Change::Prepare { .. }
             | Change::EndPreparation { .. }
             | Change::FailPreparation { .. }
+            | Change::GiveUpReplicas { .. }
             | Change::DeleteService { .. } => None,
         }
     }
@@ -190,6 +197,11 @@ impl ClusterView {
             } => self.with_version(service, version, |service| {
                 service.preparation_error = Some(error.clone());
             }),
+            Change::GiveUpReplicas { worker, since_ms } => {
+                if let Some(storage) = self.storage.get_mut(&worker) {
+                    storage.is_given_up |= storage.down_since_ms == Some(since_ms);
+                }
+            }
         }
     }
 
@@ -238,6 +250,12 @@ impl ClusterView {
             "a task moves"
         );
         self.tasks.assign(id, worker);
+        let mounts = self
+            .tasks
+            .get(&id)
+            .into_iter()
+            .flat_map(|task| &task.volumes);
+        let replicated = Vec::from_iter(mounts.map(|mount| self.is_replicated(mount)));
         let Some(task) = self.tasks.get_mut(&id) else {
             return;
         };
@@ -245,12 +263,20 @@ impl ClusterView {
         task.epoch = epoch;
         task.assigned_ms = Some(now_ms);
         task.changed_ms = now_ms;
-        for mount in &task.volumes {
+        for (mount, is_replicated) in task.volumes.iter_mut().zip(replicated) {
             let volume = self.volumes.or_default(mount.volume.clone());
             volume.name.clone_from(&mount.volume);
-            volume.worker.get_or_insert(worker);
+            (mount.replicated, volume.is_replicated) = (is_replicated, is_replicated);
+            if is_replicated || volume.worker.is_none() {
+                volume.worker = Some(worker);
+            }
             if volume.copy.is_none() {
-                (volume.copy, volume.size_bytes) = (Some(id), mount.size_bytes);
+                volume.copy = Some(id);
+                volume.size_bytes = match mount.size_bytes.max(volume.size_bytes) {
+                    _ if !is_replicated => mount.size_bytes,
+                    0 => service::spec::REPLICATED_SIZE_BYTES,
+                    size_bytes => size_bytes,
+                };
                 volume.worker_path.clone_from(&mount.worker_path);
                 let service = self.services.get(&task.service);
                 let stack = service.and_then(|service| service.current.spec.stack.clone());

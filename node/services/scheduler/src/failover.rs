@@ -53,6 +53,10 @@ impl ClusterView {
         if worker.status != Status::Ready || worker.unreachable_ms.is_none() {
             return Some(worker.status);
         }
+        // Also a job: its volume has frozen it, and it would hold back the volume's other tasks.
+        if task.has_only_replicated_volumes() && (!task.needs_lease || task.lease_ms.is_some()) {
+            return Some(Status::Down);
+        }
         // The task may have an older version than its service.
         let may_move = is_free || task.volumes.is_empty() && task.lease_ms.is_some();
         let service = self.services.get(&task.service);

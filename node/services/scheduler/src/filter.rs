@@ -6,6 +6,7 @@
 
 use super::assignment_size::{self, ASSIGNMENT_BYTES_MAX};
 use super::model::{ClusterView, LeaderContext, Status, Task, Worker};
+use super::replicas::Redundancy;
 use super::usage::ClusterUsage;
 use base::types::{ServiceId, TaskId, WorkerId};
 use service::constraint::Constraint;
@@ -75,6 +76,10 @@ pub enum Reason {
     },
     #[error("volume {0} is being moved or imported")]
     VolumeTransfer(String),
+    #[error("cannot mount replicated volumes: {0}")]
+    NoStorage(String),
+    #[error("volume {0} has no quorum of replicas: see `volume ls`")]
+    VolumeQuorum(String),
     #[error("the files of {path} are on {worker} (volume {volume})")]
     PathElsewhere {
         path: String,
@@ -358,6 +363,22 @@ fn volume_fits(
     let transfer = view.volumes.get(volume).and_then(|volume| volume.transfer);
     if transfer.is_some_and(|transfer| transfer.is_exclusive) {
         return Err(Reason::VolumeTransfer(volume.clone()));
+    }
+    if view.is_replicated(mount) {
+        if let Some(error) = view.storage_error(worker) {
+            return Err(Reason::NoStorage(error.clone()));
+        }
+        let set = view
+            .volumes
+            .get(volume)
+            .and_then(|volume| view.replica_set(volume));
+        // Managers may be wrong about the quorum, so the present writer can try.
+        if set.is_some_and(|set| match view.redundancy(set) {
+            Redundancy::Unavailable => set.writer != worker.id,
+            other => other == Redundancy::Lost,
+        }) {
+            return Err(Reason::VolumeQuorum(volume.clone()));
+        }
     }
     let place = usage.volume_worker(volume);
     let Some(place) = place.filter(|&place| place != worker.id) else {

@@ -116,10 +116,21 @@ pub(super) fn check_assignment(view: &ClusterView, context: &LeaderContext, chan
             .get(&mount.volume)
             .and_then(|volume| volume.worker);
         assert!(
-            home.is_none_or(|home| home == worker.id),
+            home.is_none_or(|home| home == worker.id || view.is_replicated(mount)),
             "a task runs where its volume is not"
         );
         let may_run = |other: &&&Task| other.presumed_end_ms(&context.leases) != Some(0);
+        if let Some(home) = home.filter(|home| *home != worker.id) {
+            let left = view
+                .tasks
+                .of_worker(home)
+                .filter(|other| other.state.is_on_worker() && may_run(&other));
+            assert!(
+                left.flat_map(|other| &other.volumes)
+                    .all(|used| used.volume != mount.volume),
+                "a volume leaves a task behind"
+            );
+        }
         for used in others
             .iter()
             .filter(may_run)

@@ -26,6 +26,7 @@
 //! - `prepare`: no task stops before its replacement is ready to start
 //! - `standby`: spare copies of images
 //! - [`shutdown`]: tasks that leave a machine before it shuts down
+//! - [`replicas`] and `writers`: replicated volumes, and the workers that mount them
 //! - [`reconciler`]: which services a pass checks
 //! - `invariants`: what no plan may do, as debug assertions
 //!
@@ -132,6 +133,7 @@ mod prepare;
 pub mod ramp;
 pub mod reconcile;
 pub mod reconciler;
+pub mod replicas;
 mod rollout;
 mod schedule;
 pub mod shutdown;
@@ -139,6 +141,7 @@ mod slots;
 pub mod standby;
 pub mod usage;
 mod volume_groups;
+mod writers;
 
 pub use change::{Change, Plan};
 pub use filter::{Explainer, Explanation, Reason};

@@ -5,6 +5,7 @@
 
 use super::assignment_size::AssignmentSizes;
 use super::lookup::{Services, Tasks};
+use super::replicas::{ReplicaSet, StorageNode};
 use base::map::PersistentMap;
 use base::types::{Epoch, Incarnation, ServiceId, TaskId, WorkerId};
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,9 @@ pub struct ClusterView {
     pub tasks: Tasks,
     pub services: Services,
     pub volumes: PersistentMap<String, Volume>,
+    /// By volume and copy.
+    pub replica_sets: PersistentMap<(String, TaskId), ReplicaSet>,
+    pub storage: PersistentMap<WorkerId, StorageNode>,
     pub secrets: PersistentMap<String, u64>,
     pub sizes: AssignmentSizes,
     pub next_task: TaskId,
@@ -46,6 +50,9 @@ pub struct Worker {
     /// Whether its containers listen in the network of its machine.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shares_network: bool,
+    /// The prerequisite of replicated volumes that it lacks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage_error: Option<String>,
     /// Whether it cannot write its state, as on a full disk. Then it starts and reports nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cannot_save: bool,
@@ -154,6 +161,7 @@ pub struct Task {
     pub unstable_since_ms: Option<u64>,
     /// Resources that are reserved for it.
     pub reservations: Amounts,
+    /// The assignment sets `replicated` to what each volume is.
     pub volumes: Vec<Mount>,
     /// Whether it runs only while its worker has a lease.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -260,11 +268,11 @@ pub struct Rollout {
     pub is_aborted: bool,
 }
 
-/// A volume. Only a [`Transfer`] changes its worker and its copy.
+/// A volume. Only a [`Transfer`] changes its copy, and the worker of a local one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     pub name: String,
-    /// The worker that holds it. None until its first task is assigned.
+    /// The worker that holds it, or its writer. None until its first task is assigned.
     pub worker: Option<WorkerId>,
     /// Names its directory. It comes from the counter of tasks, so no two copies have the same: the
     /// id of its first task, or one that a transfer has taken. None: it has no files yet.
@@ -274,6 +282,9 @@ pub struct Volume {
     /// confirms that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_lost: bool,
+    /// Once it has files, only a conversion changes this, and no specification.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_replicated: bool,
     /// Zero: no limit.
     #[serde(default, skip_serializing_if = "service::is_default")]
     pub size_bytes: u64,
@@ -301,6 +312,9 @@ pub struct Transfer {
     pub size_bytes: u64,
     /// Whether a client sends the files. Otherwise they come from the old copy.
     pub is_import: bool,
+    /// Whether the volume is replicated afterwards.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_replicated: bool,
     /// Whether the tasks of the volume were told to stop, and no other one may get it.
     pub is_exclusive: bool,
 }
@@ -317,10 +331,12 @@ impl Volume {
         ))
     }
 
-    /// Whether its transfer writes files. A volume without any moves only in this record.
+    /// Whether its transfer writes files. A volume without any, or a replicated one, moves only in
+    /// this record.
     pub fn is_being_copied(&self) -> bool {
         self.transfer.is_some_and(|transfer| {
-            self.copy.is_some() || transfer.is_import || transfer.size_bytes > 0
+            let is_handover = self.is_replicated && transfer.is_replicated;
+            transfer.is_import || !is_handover && (self.copy.is_some() || transfer.size_bytes > 0)
         })
     }
 }
@@ -372,6 +388,8 @@ pub struct Limits {
     /// Whether workers may be asked for a [`Preparation`]. Not below feature level 0.2, and not in
     /// forecasts, whose workers are always ready.
     pub allows_preparations: bool,
+    /// How long a worker is down before its replicas are rebuilt elsewhere, milliseconds.
+    pub rebuild_delay_ms: u64,
 }
 
 impl Default for Limits {
@@ -381,6 +399,7 @@ impl Default for Limits {
             recent_failure_ms: 300_000,
             pending_timeout_ms: 1_000,
             allows_preparations: false,
+            rebuild_delay_ms: 600_000,
         }
     }
 }
@@ -471,9 +490,11 @@ impl Task {
         self.restarting = restarting;
     }
 
-    /// Whether it has a volume that only one task may use at a time.
+    /// Whether it has a volume that only one task may use at a time, and that cannot fence it.
     pub fn is_single_writer(&self) -> bool {
-        self.volumes.iter().any(|mount| !mount.shared)
+        self.volumes
+            .iter()
+            .any(|mount| !mount.shared && !mount.replicated)
     }
 
     /// Milliseconds until it counts as ended although no end was reported. None: only a report of

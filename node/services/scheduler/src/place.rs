@@ -189,6 +189,7 @@ impl<'a> Placer<'a> {
         task: &Task,
         replaced: &[WorkerId],
     ) -> Option<&'a Worker> {
+        let writer_ranks = super::writers::ranks(self.view, &self.usage, task, suitable);
         let fitting = suitable.iter().copied();
         let fitting = fitting.filter(|w| need.fits(self.view, &self.usage, w, task.slot).is_ok());
         fitting.min_by_key(|worker| {
@@ -203,6 +204,7 @@ impl<'a> Placer<'a> {
             let volume_rank = rank.filter(|_| need.has_volumes());
             (
                 progress,
+                writer_ranks.get(&worker.id).copied(),
                 volume_rank,
                 failed,
                 must_pull,

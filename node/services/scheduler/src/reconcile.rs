@@ -101,6 +101,7 @@ impl<'a> Round<'a> {
         }
         if !task.state.is_end() {
             self.check_task_worker(task, slot);
+            self.check_writer(task);
         }
         // A lost task can be deleted too. If its worker comes back with it, the task is unknown and
         // is stopped.

@@ -26,6 +26,7 @@ use super::invariants::{CHECKED_CHANGES_MAX, check_assignment, check_round};
 use super::model::{ClusterView, LeaderContext, Limits, Task};
 use super::place::place_tasks;
 use super::reconcile::Round;
+use super::writers::rebuilds;
 use base::types::{ServiceId, TaskId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,6 +56,11 @@ impl Reconciler {
     pub fn pass(&mut self, view: &ClusterView, context: &LeaderContext) -> Plan {
         let mut look = self.update_view(view, context);
         let mut plan = Plan::default();
+        let mut rebuilds = rebuilds(view, context);
+        for (_, change) in rebuilds.extract_if(.., |(due_ms, _)| *due_ms <= context.now_ms) {
+            self.last_view.apply(&change, context.now_ms);
+            plan.changes.push(change);
+        }
         for _ in 0..ROUNDS_MAX {
             let (mut changes, notes) = {
                 let tasks = |service| self.last_view.tasks.of_service(service);
@@ -71,7 +77,8 @@ impl Reconciler {
                 for (service, note) in notes {
                     self.schedule_check(service, note.wake_ms, note.is_every_pass);
                 }
-                plan.wake_ms = self.due.values().min().copied();
+                let later = rebuilds.iter().map(|(due_ms, _)| due_ms);
+                plan.wake_ms = self.due.values().chain(later).min().copied();
                 // The leader would run one pass after the other.
                 debug_assert!(plan.wake_ms.is_none_or(|wake_ms| wake_ms > context.now_ms));
                 return plan;
@@ -102,6 +109,8 @@ impl Reconciler {
             || self.last_view.is_suspended != view.is_suspended
             || self.last_view.is_standby != view.is_standby
             || self.last_view.volumes != view.volumes
+            || self.last_view.replica_sets != view.replica_sets
+            || self.last_view.storage != view.storage
             || self.last_view.secrets != view.secrets;
         let mut look = std::mem::take(&mut self.always_checked);
         let due = self.due.iter().filter(|(_, at)| **at <= context.now_ms);

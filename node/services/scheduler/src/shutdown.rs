@@ -11,11 +11,12 @@ use base::types::WorkerId;
 use service::spec::{Mode, Spec};
 use service::status::HANDOVER_MS_MAX;
 
-/// The number of tasks for which `worker` should still delay its shutdown.
+/// The number of tasks for which `worker` should still delay its shutdown. Volumes whose other
+/// replicas are catching up count as one.
 pub fn tasks_left(view: &ClusterView, worker: WorkerId) -> usize {
-    let (mut explainer, mut left) = (None, 0);
+    let (mut explainer, mut left) = (None, usize::from(view.awaits_replicas(worker)));
     for task in view.tasks.of_worker(worker) {
-        left += usize::from(task.is_stopping());
+        left += usize::from(task.is_stopping() || view.can_hand_over(task));
         let service = view.services.get(&task.service);
         let Some(service) = service.filter(|service| is_movable(view, service, task)) else {
             continue;

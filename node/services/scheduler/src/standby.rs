@@ -152,7 +152,9 @@ pub(super) fn wanted(
                 version: known.template_version,
                 image,
             };
-            keys.extend(copies.choose(context));
+            let mut chosen = copies.choose(context);
+            copies.add_replica_workers(&mut chosen);
+            keys.extend(chosen);
         }
     }
     keys
@@ -231,9 +233,11 @@ impl Copies<'_> {
         };
         let first = offset.checked_rem(others.len() as u64).unwrap_or(0);
         others.rotate_left(first as usize);
+        let replica_workers = self.replica_workers();
         others.sort_by_cached_key(|worker| {
             (
                 to_run.matches_constraints(worker).is_err(),
+                !replica_workers.contains(&worker.id),
                 !self.has_room(context, worker),
                 !holders.contains(&worker.id),
             )
@@ -244,6 +248,50 @@ impl Copies<'_> {
             worker: Some(worker.id),
         }));
         keys
+    }
+
+    /// The workers to which tasks fail over with their volumes, unless they run one already.
+    fn replica_workers(&self) -> BTreeSet<WorkerId> {
+        let (view, mut workers) = (self.view, BTreeSet::new());
+        if view.replica_sets.is_empty() {
+            return workers;
+        }
+        let tasks = Vec::from_iter(
+            view.tasks
+                .of_service(self.service.id)
+                .filter(|task| task.is_live()),
+        );
+        for mount in tasks.iter().flat_map(|task| &task.volumes) {
+            if let Some(set) = view
+                .volumes
+                .get(&mount.volume)
+                .and_then(|volume| view.replica_set(volume))
+            {
+                workers.extend(set.wanted.iter().copied());
+            }
+        }
+        workers.retain(|id| tasks.iter().all(|task| task.worker != Some(*id)));
+        workers
+    }
+
+    fn add_replica_workers(&self, keys: &mut Vec<PreparationKey>) {
+        for id in self.replica_workers() {
+            let need = Requirements::new(self.service.id, self.spec);
+            if keys.iter().all(|key| key.worker != Some(id))
+                && self
+                    .view
+                    .workers
+                    .get(&id)
+                    .is_some_and(|worker| need.is_eligible(worker).is_ok())
+                && !holders(self.view, self.service, self.image).is_empty()
+            {
+                keys.push(PreparationKey {
+                    version: self.version,
+                    slot: None,
+                    worker: Some(id),
+                });
+            }
+        }
     }
 
     fn has_room(&self, context: &LeaderContext, worker: &Worker) -> bool {

@@ -53,19 +53,25 @@ impl ClusterUsage {
     /// Counts the usage in `view`.
     pub fn new(view: &ClusterView, context: &LeaderContext) -> Self {
         let mut usage = ClusterUsage::default();
+        usage.count(view.tasks.values(), context);
         for volume in view.volumes.values() {
-            if let Some(worker) = volume.worker {
+            let is_free = view.can_change_writer(volume) && {
+                let holders = usage.holders.get(&volume.name).into_iter().flatten();
+                holders
+                    .filter_map(|(id, _)| view.tasks.get(id))
+                    .all(|task| task.worker != volume.worker)
+            };
+            if let Some(worker) = volume.worker.filter(|_| !is_free) {
                 usage.volumes.insert(volume.name.clone(), worker);
             }
         }
-        usage.count(view.tasks.values(), context);
         usage
     }
 
     /// Also counts the size of each worker's assignments, and groups the volumes.
     pub(super) fn for_placement(view: &ClusterView, context: &LeaderContext) -> Self {
         let mut usage = ClusterUsage::new(view, context);
-        usage.volume_groups = VolumeGroups::new(view);
+        usage.volume_groups = VolumeGroups::new(view, &usage.volumes);
         for task in view.tasks.values() {
             if let Some(worker) = task.worker {
                 usage.add_assignment_bytes(worker, of_assigned_task(view, task));
@@ -149,7 +155,7 @@ impl ClusterUsage {
         self.by_worker.get(&worker)
     }
 
-    /// The worker that holds `volume`. None if it was not placed yet.
+    /// The worker that holds `volume`. None if it was not placed yet, or may get another writer.
     pub fn volume_worker(&self, volume: &str) -> Option<WorkerId> {
         self.volumes.get(volume).copied()
     }

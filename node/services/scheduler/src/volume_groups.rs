@@ -19,7 +19,7 @@ pub(super) struct VolumeGroups {
 }
 
 impl VolumeGroups {
-    pub(super) fn new(view: &ClusterView) -> Self {
+    pub(super) fn new(view: &ClusterView, placed: &BTreeMap<String, WorkerId>) -> Self {
         let specs = view.services.values().map(|service| &*service.current.spec);
         let mut all = VolumeGroups {
             paths: Some(BTreeMap::new()),
@@ -33,12 +33,19 @@ impl VolumeGroups {
         for (group, names) in service::spec::volume_groups(specs).into_iter().enumerate() {
             for name in names {
                 all.groups.insert(name.clone(), group);
-                if let Some(worker) = view.volumes.get(&name).and_then(|volume| volume.worker) {
+                if let Some(&worker) = placed.get(&name) {
                     all.place(&name, worker);
                 }
             }
         }
         all
+    }
+
+    /// The volumes of the group of `volume`, if it is in one.
+    pub(super) fn members(&self, volume: &str) -> Vec<&String> {
+        let own = self.groups.get(volume);
+        let members = self.groups.iter().filter(|(_, group)| Some(*group) == own);
+        members.map(|(name, _)| name).collect()
     }
 
     pub(super) fn place(&mut self, volume: &str, worker: WorkerId) {

@@ -40,7 +40,7 @@ impl Spec {
     pub fn fails_over_early(&self) -> bool {
         let serves = !(self.ports.is_empty() && self.expose.is_empty() && self.routes.is_empty());
         self.mode == Mode::Replicated
-            && self.volumes.is_empty()
+            && self.volumes.iter().all(|mount| mount.replicated)
             && self.schedule.is_none()
             && (serves || self.restart.condition != RestartCondition::Never)
             && (!self.lease || self.failover.lease_ms.is_some())

@@ -8,6 +8,10 @@ use scheduler::model::Limits;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Replicas are rebuilt elsewhere after this many worker timeouts, by default ten minutes. A reboot
+/// must not cause a full copy.
+const REBUILD_AFTER_TIMEOUTS: u32 = 20;
+
 impl LeaderState {
     /// When the next pass is due, if any.
     pub(super) fn pass_due(&self, now: Instant) -> Option<Instant> {
@@ -30,12 +34,18 @@ impl LeaderState {
     pub(super) fn start_pass(&mut self, now: Instant) -> Job {
         // A plan from an older state, or beside another plan, could give a slot two tasks.
         debug_assert!(self.caught_up && !self.in_flight.planning);
+        let rebuild_delay = self
+            .context
+            .knobs
+            .worker_down
+            .saturating_mul(REBUILD_AFTER_TIMEOUTS);
         let leader_context = LeaderContext {
             now_ms: self.time_ms(now),
             clock_stable_since_ms: self.clock_stable_since_ms,
             leases: self.leases.at(now),
             limits: Limits {
                 allows_preparations: self.has_level_0_2(),
+                rebuild_delay_ms: u64::try_from(rebuild_delay.as_millis()).unwrap_or(u64::MAX),
                 ..Limits::default()
             },
             reported_ms: Some(self.liveness.reported_ms()),

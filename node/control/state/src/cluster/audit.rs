@@ -16,7 +16,7 @@ pub const ACCESS_MAX: usize = 1_000;
 const ACCESS_PREFIX: &str = "access.";
 
 /// Events that report what the cluster does by itself: whole kinds, or their beginnings.
-const NOT_AUDITED: [&str; 16] = [
+const NOT_AUDITED: [&str; 18] = [
     "task.",
     "node.down",
     "node.unreachable",
@@ -29,6 +29,8 @@ const NOT_AUDITED: [&str; 16] = [
     "service.rebalanced",
     "service.deleted",
     "volume.placed",
+    "volume.failover",
+    "volume.replicas",
     "keys.shared",
     "broker.registered",
     "partitions.moved",

@@ -80,6 +80,7 @@ impl ClusterState {
         self.streams.restart(first, restores, is_site, at);
         self.access.restart(first, data_key);
         self.fleet.forget_transfers();
+        self.fleet.restore_replica_sets(at);
         self.fleet.disable_floating_ips();
         self.remove_site(at);
         self.remove_heartbeats(at);

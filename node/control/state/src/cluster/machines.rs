@@ -51,6 +51,13 @@ impl ClusterState {
         {
             return Some(format!("`volume move {volume}`"));
         }
+        let view = &self.fleet.view;
+        if let Some(volume) = view.volume_needing(worker.id) {
+            return Some(format!("two other current replicas of volume {volume}"));
+        }
+        if let Some(volume) = view.volume_leaving(worker.id).filter(|_| !worker.is_gone()) {
+            return Some(format!("its replica of volume {volume} to move"));
+        }
         let tasks = self.fleet.view.tasks.of_worker(worker.id);
         let mut tasks = tasks.filter(|task| !task.state.is_end());
         if worker.status == Status::Down {
@@ -277,6 +284,9 @@ impl ClusterState {
                 return refuse(Refusal::Conflict, message);
             }
             let id = worker.id;
+            if !force {
+                self.fleet.check_replicas_remain(id)?;
+            }
             let command = if force || worker.status == Status::Down {
                 let name = name.to_owned();
                 fleet::Command::WorkerRemove { name, force }
@@ -288,6 +298,7 @@ impl ClusterState {
                 }
             };
             self.fleet.apply(&command, &mut self.access, at)?;
+            self.fleet.evacuate_replicas(id, at);
             self.machine_mut(name).worker = id;
         }
         self.begin_change(name, MachineChange::Remove, at);
@@ -415,7 +426,8 @@ impl ClusterState {
         let mut volumes = self.fleet.view.volumes.values();
         let found = volumes.find(|volume| {
             let is_arriving = volume.transfer.is_some_and(|copy| copy.to == worker.id);
-            is_arriving || volume.worker == Some(worker.id) && !volume.is_lost
+            is_arriving
+                || volume.worker == Some(worker.id) && !volume.is_lost && !volume.is_replicated
         });
         found.map(|volume| volume.name.clone())
     }

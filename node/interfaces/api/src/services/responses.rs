@@ -139,6 +139,7 @@ pub(crate) fn worker_info(fleet: &Fleet, worker: &Worker) -> NodeInfo {
         availability: worker.availability,
         platform: worker.platform.clone(),
         containers: worker.containers,
+        needed_by_volume: fleet.view.volume_needing(worker.id).map(str::to_owned),
         labels: worker.labels.clone(),
         capacity: worker.capacity,
         reserved: Amounts::default(),

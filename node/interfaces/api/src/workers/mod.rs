@@ -179,6 +179,7 @@ pub(crate) async fn assignments(call: ApiRequest) -> Result<AssignmentsAnswer, E
         }
     };
     let mut preparations = Preparations::default();
+    let mut storage = None;
     let found = match found {
         None => None,
         Some((cluster, mut given)) => {
@@ -194,6 +195,7 @@ pub(crate) async fn assignments(call: ApiRequest) -> Result<AssignmentsAnswer, E
                     .add_secrets(&cluster, node, worker, &mut given)
                     .await?;
             }
+            storage = cluster.fleet.desired_storage(worker);
             preparations = assignments::preparations(&cluster.fleet, worker);
             if !preparations.requests.is_empty() {
                 let vault = handle.vault()?;
@@ -208,7 +210,7 @@ pub(crate) async fn assignments(call: ApiRequest) -> Result<AssignmentsAnswer, E
     let trust = handle.trust();
     Ok(AssignmentsAnswer {
         assignments: found,
-        storage: None,
+        storage,
         preparations,
         pulls: pulls(&call, worker).await?,
         managers,

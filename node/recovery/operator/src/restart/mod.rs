@@ -208,6 +208,16 @@ async fn restart_one(
     // Before its tasks move: the managers must be able to reach it.
     let tasks = Call::<ListWorkerTasks>::new().with(&NODE, name);
     remote.send(tasks).await?;
+    // A new binary restarts the storage process too.
+    if !force {
+        let hint = "run `seaworthy volume ls`; with --force, the volume pauses during the restart";
+        wait_for(remote, hint, || async {
+            let worker = show(name, remote).await?.worker;
+            let volume = worker.and_then(|worker| worker.needed_by_volume);
+            Ok(volume.map(|volume| format!("volume {volume} has no quorum without {name}")))
+        })
+        .await?;
+    }
     let before = services(remote).await?;
     // A worker that an operator has drained stays drained.
     if mode == Mode::Drain && is_active(&show(name, remote).await?) {

@@ -58,13 +58,22 @@ impl Fleet {
                     .zip(joined)
                     .is_some_and(|(removed, joined)| removed.incarnation == joined.incarnation);
                 let has_moved = old.worker.is_some() && old.worker != new.worker && !is_same_disk;
-                if has_moved || old.copy.is_some() && old.copy != new.copy {
+                if has_moved && !new.is_replicated || old.copy.is_some() && old.copy != new.copy {
                     assert!(
                         matches!(command, Command::VolumeCopied { .. }),
                         "a volume moved"
                     );
-                    assert!(self.volume_holders(name).next().is_none());
+                    assert!(before.volume_holders(name).next().is_none());
                 }
+            }
+        }
+        for key in new.replica_sets.differences(&old.replica_sets) {
+            self.check_marked(&Key::ReplicaSet(key.0.clone(), key.1));
+            if let Some((old, new)) = old.replica_sets.get(key).zip(new.replica_sets.get(key)) {
+                assert!(old.group == new.group && old.generation <= new.generation);
+                assert!(old.writer == new.writer || old.generation < new.generation);
+                assert!(old.founders.is_empty() || old.founders == new.founders);
+                assert!(new.retired.is_disjoint(&new.holders), "a member is deleted");
             }
         }
         for id in new.services.differences(&old.services) {

@@ -104,6 +104,10 @@ impl Fleet {
             Change::EndPreparation { service, key } => {
                 self.change_preparations(change, service, Some(key), at)
             }
+            Change::GiveUpReplicas { worker, .. } => {
+                self.view.apply(change, at.time_ms);
+                self.mark_dirty(Key::Storage(worker));
+            }
             Change::FailPreparation { service, .. } => {
                 self.change_preparations(change, service, None, at)
             }
@@ -216,6 +220,7 @@ impl Fleet {
         };
         // Volumes that this assignment changes, and whether it places them.
         let fresh = |name: &String| match self.view.volumes.get(name) {
+            Some(volume) if volume.is_replicated => Some((name.clone(), volume.worker.is_none())),
             Some(volume) if volume.copy.is_some() => None,
             Some(volume) => Some((name.clone(), volume.worker.is_none())),
             None => Some((name.clone(), true)),
@@ -229,6 +234,10 @@ impl Fleet {
         let place = self.view.worker_name(worker);
         for (name, is_placed) in volumes {
             let message = format!("volume {name} placed on {place}");
+            let volume = self.view.volumes.get(&name);
+            if volume.is_some_and(|volume| volume.is_replicated && volume.copy == Some(id)) {
+                self.create_replica_set(&name, id, at);
+            }
             self.mark_dirty(Key::Volume(name));
             if is_placed {
                 self.emit("volume.placed", worker, message, at);

@@ -67,6 +67,10 @@ impl Fleet {
         let epoch = worker.epoch;
         let has_booted = worker_state.process_restarted && worker.shutdown_ms.take().is_some();
         take_machine(worker, &registration.machine);
+        if at.feature_level >= base::feature_level::V0_2 {
+            let error = registration.machine.storage_error.as_ref();
+            worker.storage_error = error.map(|text| text.chars().take(TEXT_LEN_MAX).collect());
+        }
         worker.status = Status::Ready;
         let mut new_key = false;
         if let Some(details) = self.worker_details.get_mut(&id) {
@@ -89,6 +93,7 @@ impl Fleet {
         }
         if epoch != old_epoch && at.feature_level >= base::feature_level::V0_2 {
             self.resend_image_sources(at);
+            self.forget_storage_report(id);
         }
         self.emit_registration(id, &who, old_epoch, was_ready, at);
         if !matches!(who, Registrant::Known(_)) && at.feature_level >= base::feature_level::V0_2 {
@@ -306,7 +311,11 @@ impl Fleet {
                 .get(&id)
                 .is_none_or(|task| task.state != State::Assigned)
         };
-        let volumes = self.view.volumes.values();
+        let volumes = self
+            .view
+            .volumes
+            .values()
+            .filter(|volume| !volume.is_replicated);
         let lost = volumes
             .filter(|volume| volume.worker == Some(worker) && volume.copy.is_some_and(arrived));
         let lost: Vec<String> = lost.map(|volume| volume.name.clone()).collect();
@@ -382,6 +391,10 @@ fn check_machine(machine: &MachineInfo) -> Result<(), Refused> {
     }
     let labels = machine.labels.iter();
     super::workers::check_labels(labels.map(|(key, value)| (key, Some(value))))
+}
+
+pub(super) fn is_valid_address(address: &str) -> bool {
+    address.len() <= TEXT_LEN_MAX && !is_forbidden(address)
 }
 
 /// Whether managers must not connect to `address` (`host:port`): link-local addresses, where clouds

@@ -38,6 +38,7 @@ impl Fleet {
         }
         self.check_ownership(spec, at)?;
         self.check_volume_sizes(spec)?;
+        self.check_replicated_volumes(spec)?;
         self.check_service_size(spec)?;
         let id = ServiceId(at.index);
         let mut service = Service::new(id, spec.clone());
@@ -94,6 +95,7 @@ impl Fleet {
                 check_ramp(service, &spec)?;
             }
             self.check_volume_sizes(&spec)?;
+            self.check_replicated_volumes(&spec)?;
             self.check_service_size(&spec)?;
             self.set_spec(id, spec, "service.updated", at);
         }

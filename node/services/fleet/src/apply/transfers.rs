@@ -5,12 +5,14 @@
 //! new one. So whatever crashes, the record of a volume names a complete copy, and a late request
 //! can reach only a copy that is complete or discarded.
 
+use super::replication::size_or_default;
 use crate::{Fleet, NAMES_MAX};
 use base::error::Refusal;
 use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::{TaskId, WorkerId};
 use scheduler::filter::Requirements;
 use scheduler::model::{Service, Status, Task, Transfer, Volume, Worker};
+use scheduler::replicas::QUORUM;
 use service::spec::{Mode, Mount, check_size_limit, volume_slot};
 use service::status::Availability;
 use service::{Desired, check};
@@ -106,6 +108,14 @@ impl Fleet {
         let named = self.idle_volume(name)?;
         check_size_limit(name, size_bytes.unwrap_or(0))
             .or_else(|why| refuse(Refusal::Invalid, why))?;
+        if let Some(size_bytes) = size_bytes.filter(|_| named.is_replicated) {
+            if worker.is_some() {
+                return conflict(format!(
+                    "volume {name} is replicated: move and resize it separately"
+                ));
+            }
+            return self.resize_replicated(name, size_bytes, at);
+        }
         let joined = self.joined_volumes(name);
         self.check_room(joined.len())?;
         let to = self.transfer_target(named, worker, &joined)?;
@@ -130,6 +140,9 @@ impl Fleet {
                     "the files of volume {other} are on {from}, which is down or removed: start it, or restore the volume from a backup"
                 ));
             }
+            if volume.is_replicated {
+                self.check_can_attach(&volume, to)?;
+            }
             moving.push((volume, size));
         }
         for volume in staying {
@@ -140,9 +153,11 @@ impl Fleet {
         }
         let transfer = self.new_transfer(to);
         for (volume, size_bytes) in moving {
+            let is_replicated = volume.is_replicated;
             self.begin_transfer(
                 volume,
                 Transfer {
+                    is_replicated,
                     size_bytes,
                     ..transfer
                 },
@@ -168,7 +183,14 @@ impl Fleet {
                 "volume {name} is on {home}, which is down: start it; if its machine is lost, run `node rm --force {home}`"
             ));
         }
-        let has_files = home.is_some() && volume.copy.is_some() && !volume.is_lost;
+        let has_files = match self.view.replica_set(&volume) {
+            Some(set) => self
+                .view
+                .replicas(set)
+                .iter()
+                .any(|replica| replica.is_voter),
+            None => home.is_some() && volume.copy.is_some() && !volume.is_lost,
+        };
         if has_files && !replace {
             return conflict(format!(
                 "volume {name} has been used: to delete its files, add --replace"
@@ -186,10 +208,19 @@ impl Fleet {
             .volume_users(name)
             .map(|(_, mount)| mount.size_bytes)
             .max();
+        let mut size_bytes = wanted
+            .filter(|_| volume.copy.is_none())
+            .unwrap_or(volume.size_bytes);
+        let is_replicated = volume.is_replicated
+            || volume.copy.is_none() && self.volume_users(name).any(|(_, mount)| mount.replicated);
+        if is_replicated {
+            // A restore must not wait for a third machine.
+            self.check_storage_workers(name, QUORUM)?;
+            size_bytes = size_or_default(size_bytes.max(volume.size_bytes));
+        }
         let transfer = Transfer {
-            size_bytes: wanted
-                .filter(|_| volume.copy.is_none())
-                .unwrap_or(volume.size_bytes),
+            size_bytes,
+            is_replicated,
             is_import: true,
             // Tasks go on with the old files until the new ones are complete.
             is_exclusive: !has_files,
@@ -225,6 +256,14 @@ impl Fleet {
         }
         for (volume, transfer) in volumes {
             let (name, place) = (volume.name.clone(), self.view.worker_name(transfer.to));
+            if volume.is_replicated && !volume.is_being_copied() {
+                self.store_volume(Volume {
+                    worker: Some(transfer.to),
+                    transfer: None,
+                    ..volume
+                });
+                continue;
+            }
             // The files of a lost volume may turn up, and nobody has agreed to their deletion.
             let is_kept = volume.is_lost && transfer.is_import;
             if let Some((worker, old)) = volume.worker.zip(volume.copy).filter(|_| !is_kept) {
@@ -237,6 +276,7 @@ impl Fleet {
                 worker: Some(transfer.to),
                 copy: volume.is_being_copied().then_some(copy),
                 stack: volume.stack,
+                is_replicated: transfer.is_replicated,
                 size_bytes: transfer.size_bytes,
                 ..Volume::default()
             });
@@ -285,7 +325,7 @@ impl Fleet {
         })
     }
 
-    fn check_room(&self, more: usize) -> Result<(), Refused> {
+    pub(super) fn check_room(&self, more: usize) -> Result<(), Refused> {
         let transfers = self
             .view
             .volumes
@@ -306,7 +346,7 @@ impl Fleet {
             .is_some_and(|worker| worker.status == Status::Ready)
     }
 
-    fn volume_users(&self, name: &str) -> impl Iterator<Item = (&Service, &Mount)> {
+    pub(super) fn volume_users(&self, name: &str) -> impl Iterator<Item = (&Service, &Mount)> {
         self.view.services.values().filter_map(move |service| {
             let spec = &service.current.spec;
             Some((service, spec.mount_of(name, spec.replicas)?))
@@ -359,6 +399,13 @@ impl Fleet {
         if worker.status != Status::Ready {
             return Some(format!("{place} is down"));
         }
+        if let Some(error) = self
+            .view
+            .storage_error(worker)
+            .filter(|_| volume.is_replicated)
+        {
+            return Some(format!("{place} cannot mount replicated volumes: {error}"));
+        }
         if volume.worker == Some(worker.id) {
             return None;
         }
@@ -381,7 +428,7 @@ impl Fleet {
         })
     }
 
-    fn new_transfer(&mut self, to: WorkerId) -> Transfer {
+    pub(super) fn new_transfer(&mut self, to: WorkerId) -> Transfer {
         let copy = self.view.next_task.max(TaskId(1));
         self.view.next_task = TaskId(copy.0.saturating_add(1));
         let incarnation = self
@@ -397,15 +444,20 @@ impl Fleet {
         }
     }
 
-    fn begin_transfer(&mut self, volume: Volume, transfer: Transfer, at: EntryContext) {
+    pub(super) fn begin_transfer(&mut self, volume: Volume, transfer: Transfer, at: EntryContext) {
         let (kind, verb) = if transfer.is_import {
             ("volume.importing", "imported")
+        } else if volume.is_replicated && transfer.is_replicated {
+            ("volume.moving", "handed over")
         } else {
             ("volume.moving", "copied")
         };
         let place = self.view.worker_name(transfer.to);
         let message = format!("volume {} is being {verb} to {place}", volume.name);
         self.emit(kind, transfer.to, message, at);
+        if transfer.is_replicated && (transfer.is_import || !volume.is_replicated) {
+            self.create_replica_set(&volume.name, transfer.copy, at);
+        }
         self.set_transfer(volume, transfer, at);
     }
 
@@ -423,6 +475,6 @@ impl Fleet {
     }
 }
 
-fn conflict<T>(message: String) -> Result<T, Refused> {
+pub(super) fn conflict<T>(message: String) -> Result<T, Refused> {
     refuse(Refusal::Conflict, message)
 }

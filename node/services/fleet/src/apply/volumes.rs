@@ -7,6 +7,7 @@ use base::error::Refusal;
 use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::{TaskId, WorkerId};
 use scheduler::model::Volume;
+use scheduler::replicas::Redundancy;
 use service::{Spec, check};
 use worker_protocol::assignment::volume_dir;
 
@@ -59,7 +60,10 @@ impl Fleet {
     ) -> Result<CommandResult, Refused> {
         let volume = self.idle_volume(name)?;
         let place = volume.worker;
-        let orphan = place.is_some_and(|worker| !self.view.workers.contains_key(&worker));
+        let orphan = match self.view.replica_set(volume) {
+            Some(set) => self.view.redundancy(set) == Redundancy::Lost,
+            None => place.is_some_and(|worker| !self.view.workers.contains_key(&worker)),
+        };
         let has = |mounts: &[service::spec::Mount]| mounts.iter().any(|mount| mount.volume == name);
         let user = self.view.services.values().find(|service| {
             let mut specs = service.versions().map(|version| &version.spec);
@@ -84,6 +88,10 @@ impl Fleet {
             return refuse(Refusal::Conflict, message);
         }
         let files = match place.zip(volume.copy) {
+            Some((worker, copy)) if volume.is_replicated => {
+                self.discard(worker, name, copy);
+                "; the workers delete its replicas".to_owned()
+            }
             Some((worker, copy)) if volume.worker_path.is_some() => {
                 self.discard(worker, name, copy);
                 "; the path for which it stood keeps its files".to_owned()
@@ -135,8 +143,10 @@ impl Fleet {
             return Ok(());
         }
         for (name, volume) in self.view.volumes.iter() {
+            // A replicated volume grows by itself, and a conversion sets the size.
             let wanted = spec
                 .mount_of(name, spec.replicas)
+                .filter(|mount| !mount.replicated && !volume.is_replicated)
                 .map_or(0, |mount| mount.size_bytes);
             if wanted > 0 && volume.copy.is_some() && wanted != volume.size_bytes {
                 let message = format!(
@@ -170,9 +180,12 @@ impl Fleet {
         self.view.volumes.insert(volume.name.clone(), volume);
     }
 
-    /// Makes `worker` delete a copy, however long it is away.
+    /// Makes `worker`, or all that have replicas, delete a copy, however long they are away.
     pub(super) fn discard(&mut self, worker: WorkerId, name: &str, copy: TaskId) {
-        if let Some(details) = self.worker_details.get_mut(&worker) {
+        if let Some(set) = self.view.replica_sets.get_mut(&(name.to_owned(), copy)) {
+            set.is_deleted = true;
+            self.mark_dirty(Key::ReplicaSet(name.to_owned(), copy));
+        } else if let Some(details) = self.worker_details.get_mut(&worker) {
             details.discarded.insert(volume_dir(name, Some(copy)));
             self.mark_dirty(Key::Worker(worker));
         }

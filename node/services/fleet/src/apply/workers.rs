@@ -114,6 +114,9 @@ impl Fleet {
             for report in &reported.addresses {
                 self.apply_address_report(reported.worker, report, at);
             }
+            if let Some(report) = &reported.storage {
+                self.apply_storage_report(reported.worker, report, at);
+            }
             if reported.is_shutting_down && at.feature_level >= base::feature_level::V0_2 {
                 self.begin_shutdown(reported.worker, at);
             }
@@ -311,6 +314,9 @@ impl Fleet {
             );
             return refuse(Refusal::Conflict, message);
         }
+        if !force {
+            self.check_replicas_remain(id)?;
+        }
         let tasks: Vec<TaskId> = tasks.map(|task| task.id).collect();
         for task in tasks {
             if let Some(task) = self.view.tasks.get_mut(&task) {
@@ -330,6 +336,20 @@ impl Fleet {
         let message = format!("worker {name} removed{suffix}");
         self.emit("node.removed", id, message, at);
         Ok(CommandResult::Nothing)
+    }
+
+    /// Refuses the removal of a worker that a volume needs for its quorum.
+    pub fn check_replicas_remain(&self, worker: WorkerId) -> Result<(), Refused> {
+        let Some(volume) = self.view.volume_needing(worker) else {
+            return Ok(());
+        };
+        let name = self.view.worker_name(worker);
+        let message = format!(
+            "volume {volume} has no quorum without its replica on {name}: start or add machines, \
+             and wait until `volume ls` shows two other current replicas; if {name} is certainly \
+             dead, use `node rm --force {name}`"
+        );
+        refuse(Refusal::Conflict, message)
     }
 
     /// Stores name and incarnation of a removed worker: volumes and events still refer to it.

@@ -8,6 +8,7 @@ mod assignment_size;
 mod plan;
 mod random;
 mod reconnect;
+mod replicas;
 mod secrets;
 mod services;
 mod stacks;

@@ -1,0 +1,260 @@
+//! Replicated volumes, with storage processes that carry out their orders at once.
+
+use super::*;
+use base::types::Index;
+use cluster_types::storage::{ReplicaReport, ReplicaState, StorageReport};
+use scheduler::replicas::{Redundancy, ReplicaSet};
+use service::Desired;
+use service::status::Availability;
+
+const THREE: [&str; 3] = ["w1", "w2", "w3"];
+const FOUR: [&str; 4] = ["w1", "w2", "w3", "w4"];
+
+fn replicated(name: &str) -> Spec {
+    let mut spec = with_volume(spec(name, 1), "data");
+    (spec.volumes[0].replicated, spec.volumes[0].shared) = (true, true);
+    spec
+}
+
+fn remove(name: &str, force: bool) -> Command {
+    let name = name.to_owned();
+    Command::WorkerRemove { name, force }
+}
+
+impl TestFleet {
+    /// Tasks 1 and 2 of two services share the volume on w1.
+    fn with_replicas(workers: &[&str]) -> Self {
+        let mut test = TestFleet::with_workers(workers);
+        test.create(replicated("app"));
+        test.create(replicated("cron"));
+        test.converge();
+        test.run_storage();
+        test.report(1, State::Running);
+        test.report(2, State::Running);
+        assert_eq!(test.current_replicas(), THREE);
+        test
+    }
+
+    fn replica_set(&self) -> &ReplicaSet {
+        let view = &self.cluster.fleet.view;
+        view.replica_set(&view.volumes["data"]).unwrap()
+    }
+
+    fn redundancy(&self) -> Redundancy {
+        self.cluster.fleet.view.redundancy(self.replica_set())
+    }
+
+    fn current_replicas(&self) -> Vec<String> {
+        let view = &self.cluster.fleet.view;
+        let current = view.current_replicas(self.replica_set());
+        current.iter().map(|id| view.worker_name(*id)).collect()
+    }
+
+    fn report_storage(&mut self, worker: WorkerId, mut report: StorageReport) {
+        report.number = self.index;
+        let batch = vec![WorkerReports {
+            worker,
+            epoch: self.cluster.fleet.view.workers[&worker].epoch,
+            incarnation: self.cluster.fleet.worker_details[&worker].incarnation,
+            storage: Some(Box::new(report)),
+            ..WorkerReports::default()
+        }];
+        self.apply_ok(Command::WorkerReports { batch });
+    }
+
+    fn run_storage(&mut self) {
+        let workers = self.cluster.fleet.view.workers.values();
+        let up = Vec::from_iter(
+            workers
+                .filter(|worker| !worker.is_gone())
+                .map(|worker| worker.id),
+        );
+        for worker in up.repeat(4) {
+            let Some(desired) = self.cluster.fleet.desired_storage(worker) else {
+                continue;
+            };
+            let replicas = desired.groups.iter().map(|group| ReplicaReport {
+                group: group.id,
+                state: ReplicaState::Current,
+                version: group.version,
+                promotion: group.promotion,
+                is_leader: true,
+                term: Term(self.index << 21),
+                voters: group.replicas.clone(),
+                applied: Index(self.index),
+                ..ReplicaReport::default()
+            });
+            let report = StorageReport {
+                incarnation: desired
+                    .identity
+                    .map_or(Incarnation(worker.0), |(_, disk)| disk),
+                replicas: replicas.collect(),
+                discarded: desired.discard,
+                ..StorageReport::default()
+            };
+            self.report_storage(worker, report);
+        }
+    }
+}
+
+#[test]
+fn a_volume_needs_three_machines_of_which_one_may_be_down() {
+    let mut test = TestFleet::with_workers(&["w1", "w2"]);
+    test.refused(
+        Command::ServiceCreate {
+            spec: replicated("app"),
+        },
+        "needs three machines",
+    );
+    test.register("w3").unwrap();
+    test.down("w3");
+    test.create(replicated("app"));
+    test.converge();
+    test.run_storage();
+    assert_eq!(test.redundancy(), Redundancy::Degraded);
+    test.register("w3").unwrap();
+    test.run_storage();
+    assert_eq!(test.redundancy(), Redundancy::Healthy);
+}
+
+#[test]
+fn services_fail_over_together_to_a_current_replica() {
+    let mut test = TestFleet::with_replicas(&FOUR);
+    let generation = test.replica_set().generation;
+    let behind = test.worker("w2").id;
+    let mut report = test.cluster.fleet.view.storage[&behind].report.clone();
+    report.replicas[0].state = ReplicaState::Behind;
+    test.report_storage(behind, report);
+    test.apply_ok(Command::WorkerReachability {
+        term: test.term,
+        worker: test.worker("w1").id,
+        epoch: test.worker("w1").epoch,
+        is_reachable: false,
+    });
+    test.converge();
+    assert_eq!(
+        [3, 4].map(|id| test.task(id).worker),
+        [Some(test.worker("w3").id); 2]
+    );
+    assert_eq!([1, 2].map(|id| test.task(id).desired), [Desired::Stop; 2]);
+    assert!(test.replica_set().generation > generation);
+}
+
+#[test]
+fn a_drain_moves_the_writer_after_its_last_task_and_no_replica() {
+    let mut test = TestFleet::with_replicas(&FOUR);
+    test.apply_ok(Command::WorkerSet {
+        name: "w1".to_owned(),
+        availability: Some(Availability::Drain),
+        labels: Default::default(),
+    });
+    test.converge();
+    test.report(1, State::Stopped);
+    test.converge();
+    assert_eq!(test.task(3).worker, None);
+    test.report(2, State::Stopped);
+    test.converge();
+    test.run_storage();
+    assert_eq!(test.task(3).worker, Some(test.worker("w2").id));
+    assert_eq!(test.current_replicas(), THREE);
+}
+
+#[test]
+fn a_replica_that_stays_down_is_rebuilt_elsewhere_and_then_deleted() {
+    let mut test = TestFleet::with_replicas(&FOUR);
+    test.down("w3");
+    for expected in [Redundancy::Degraded, Redundancy::Healthy] {
+        test.now_ms += 400_000;
+        test.converge();
+        test.run_storage();
+        assert_eq!(test.redundancy(), expected);
+    }
+    assert_eq!(test.replica_set().retired.len(), 1);
+    test.register("w3").unwrap();
+    test.run_storage();
+    assert!(test.replica_set().retired.is_empty());
+    assert_eq!(test.current_replicas(), ["w1", "w2", "w4"]);
+}
+
+#[test]
+fn a_wiped_disk_is_a_new_member_and_no_founder() {
+    let mut test = TestFleet::with_replicas(&THREE);
+    let wiped = test.worker("w3").id;
+    let report = StorageReport {
+        incarnation: Incarnation(7),
+        ..StorageReport::default()
+    };
+    test.report_storage(wiped, report);
+    let desired = test.cluster.fleet.desired_storage(wiped).unwrap();
+    assert!(desired.groups[0].founders.is_empty());
+    test.refused(remove("w2", false), "has no quorum without");
+    test.run_storage();
+    test.apply_ok(remove("w2", false));
+}
+
+#[test]
+fn the_last_replica_is_promoted_only_after_the_others_are_removed() {
+    let mut test = TestFleet::with_replicas(&FOUR);
+    let promote = || Command::VolumePromote {
+        name: "data".to_owned(),
+        worker: None,
+    };
+    test.down("w1");
+    test.down("w2");
+    for name in ["w1", "w2"] {
+        test.refused(promote(), "still exists");
+        test.apply_ok(remove(name, true));
+        test.converge();
+        assert_eq!(test.task(3).worker, None);
+    }
+    test.apply_ok(promote());
+    test.run_storage();
+    test.converge();
+    assert_eq!(test.current_replicas(), ["w3", "w4"]);
+    assert!(test.task(3).worker.is_some());
+}
+
+#[test]
+fn restored_managers_give_no_orders_until_a_leader_reports() {
+    let mut test = TestFleet::with_replicas(&THREE);
+    let worker = test.worker("w2").id;
+    let mut report = test.cluster.fleet.view.storage[&worker].report.clone();
+    test.cluster.fleet.restore_replica_sets(EntryContext {
+        index: test.index,
+        term: test.term,
+        time_ms: test.now_ms,
+        feature_level: base::feature_level::MAX,
+    });
+    let groups = |test: &TestFleet| test.cluster.fleet.desired_storage(worker).unwrap().groups;
+    assert!(groups(&test).is_empty());
+    let later = 1 << 50;
+    let replica = &mut report.replicas[0];
+    (replica.generation, replica.version, replica.term) = (later, later, Term(later));
+    test.report_storage(worker, report);
+    assert!(groups(&test)[0].version > later && test.replica_set().generation > later);
+}
+
+#[test]
+fn a_conversion_outlasts_the_specification_and_keeps_the_original_until_its_end() {
+    let mut test = TestFleet::with_workers(&THREE);
+    test.create(with_volume(spec("db", 1), "data"));
+    test.converge();
+    for (task, replicated) in [(1, true), (3, false)] {
+        test.report(task, State::Running);
+        test.apply_ok(Command::VolumeConvert {
+            name: "data".to_owned(),
+            replicated,
+            size_bytes: None,
+        });
+        test.report(task, State::Stopped);
+        test.run_storage();
+        assert_eq!(test.cluster.fleet.view.replica_sets.len(), 1);
+        test.apply_ok(Command::VolumeCopied {
+            copy: TaskId(task + 1),
+        });
+        test.converge();
+        assert_eq!(test.task(task + 2).volumes[0].replicated, replicated);
+    }
+    test.run_storage();
+    assert!(test.cluster.fleet.view.replica_sets.is_empty());
+}
