@@ -273,7 +273,12 @@ fn on_unsuitable_worker(old: &ClusterState, cluster: &ClusterState, task: &Task)
             .volumes
             .get(&mount.volume)
             .and_then(|volume| volume.worker);
-        if lies.is_some_and(|lies| Some(lies) != task.worker) {
+        // Both the assignment and the loss of the task may lie between the two states.
+        let mut later = cluster.events.range((old.index + 1, 0)..);
+        let is_fenced = mount.replicated
+            && !task.is_live()
+            && later.any(|(_, event)| event.kind == "volume.failover");
+        if !is_fenced && lies.is_some_and(|lies| Some(lies) != task.worker) {
             violations.push(format!("its volume {} is on another worker", mount.volume));
         }
     }

@@ -19,7 +19,7 @@ pub struct StorageNode {
     pub node: Option<NodeId>,
     /// After a new registration of the worker, it has the number zero and no replicas.
     pub report: StorageReport,
-    /// Since when the worker is down or the process does not run, milliseconds.
+    /// Since when the worker is down, the process does not run or its disk is full, milliseconds.
     pub down_since_ms: Option<u64>,
     /// Whether that has lasted so long that its replicas are rebuilt on other workers.
     pub is_given_up: bool,

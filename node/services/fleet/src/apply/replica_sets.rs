@@ -341,7 +341,9 @@ impl Fleet {
                 .filter(|need| need.matches_constraints(worker).is_err());
             ranks.push(Rank {
                 is_unable: is_unable && !is_voter,
-                is_leaving: storage.is_leaving || storage.is_given_up,
+                // A writer with a full disk goes on, which only a member can.
+                is_leaving: storage.is_leaving
+                    || storage.is_given_up && (is_down || id != set.writer),
                 is_not_writer: id != set.writer,
                 unmet_constraints: unmet.count(),
                 is_apart: !oldest.wanted.contains(&id),

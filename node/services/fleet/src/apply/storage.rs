@@ -5,7 +5,7 @@ use crate::Fleet;
 use crate::records::Key;
 use base::records::EntryContext;
 use base::types::{NodeId, TaskId, WorkerId};
-use cluster_types::storage::{DesiredState, Group, Peer, StorageReport};
+use cluster_types::storage::{DesiredState, Group, Peer, ReplicaState, StorageReport};
 use scheduler::model::Status;
 use scheduler::replicas::StorageNode;
 use service::status::Availability;
@@ -139,6 +139,9 @@ impl Fleet {
                 worker.status == Status::Down || self.view.storage_error(worker).is_some();
             let is_drained = worker.availability == Availability::Drain;
             self.update_storage(id, |storage| {
+                let mut replicas = storage.report.replicas.iter();
+                let is_down =
+                    is_down || replicas.any(|replica| replica.state == ReplicaState::DiskFull);
                 let since_ms = storage.down_since_ms.unwrap_or(at.time_ms);
                 storage.down_since_ms = is_down.then_some(since_ms);
                 storage.is_given_up &= is_down;
