@@ -38,10 +38,9 @@ impl Mounter for StorageClient {
         &self,
         control: &'a mut Stream,
         desired: Option<&'a DesiredState>,
-        allows_plaintext: bool,
     ) -> BoxFuture<'a, Result<StorageReport, String>> {
         Box::pin(async move {
-            let synced = storage::control::sync(control, desired, allows_plaintext).await;
+            let synced = storage::control::sync(control, desired).await;
             synced.map_err(|error| error.message)
         })
     }

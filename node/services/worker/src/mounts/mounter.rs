@@ -16,13 +16,11 @@ pub type Outcome<T> = BoxFuture<'static, Result<T, String>>;
 pub trait Mounter: Send + Sync {
     fn host(&self) -> &dyn Host;
 
-    /// Passes on the desired state, if there is one, and with it whether peers may do without TLS.
-    /// Returns the current report.
+    /// Passes on the desired state, if there is one, and returns the current report.
     fn sync_storage<'a>(
         &self,
         control: &'a mut Stream,
         desired: Option<&'a DesiredState>,
-        allows_plaintext: bool,
     ) -> BoxFuture<'a, Result<StorageReport, String>>;
 
     /// Makes plain images of the local replicas at one point in time, in the order of `groups`.

@@ -88,11 +88,11 @@ impl Link {
         let mut control = connect(self.mounter.host()).await?;
         let mut interval = POLL_MIN;
         loop {
-            let desired = changes.borrow_and_update().clone();
-            let allows_plaintext = self.auth.borrow().allows_plaintext;
-            let syncing =
-                self.mounter
-                    .sync_storage(&mut control, desired.as_ref(), allows_plaintext);
+            let mut desired = changes.borrow_and_update().clone();
+            if let Some(desired) = &mut desired {
+                desired.allows_plaintext = self.auth.borrow().allows_plaintext;
+            }
+            let syncing = self.mounter.sync_storage(&mut control, desired.as_ref());
             let synced = clock.timeout(REQUEST_TIMEOUT, syncing).await;
             let mut report = synced.map_err(|_| "the storage process does not respond")??;
             self.last_response = clock.now();
