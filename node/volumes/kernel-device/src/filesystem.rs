@@ -1,0 +1,129 @@
+//! Loop devices and ext4, through util-linux and e2fsprogs.
+//!
+//! Any of this can block for as long as a volume has no quorum, so child processes do it.
+
+use rt::real::TaskFence;
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::process::Stdio;
+use tokio::process::Command;
+
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// Each with its Debian package.
+const PROGRAMS: [(&str, &str); 6] = [
+    ("mkfs.ext4", "e2fsprogs"),
+    ("resize2fs", "e2fsprogs"),
+    ("losetup", "mount"),
+    ("mount", "mount"),
+    ("umount", "mount"),
+    ("findmnt", "util-linux"),
+];
+
+/// Gives the image `$2` a loop device. Detaching it while it is open makes the kernel release it
+/// with its last user. Its cache mode can be left from an earlier user, and would drop flushes.
+const ATTACH: &str = r#"loop=$(losetup --find --show --direct-io=on --sector-size 4096 "$2")
+exec 8<"$loop"; losetup --detach "$loop"
+cache=/sys/block/${loop##*/}/queue/write_cache
+if grep -qs through "$cache"; then echo write back >"$cache"; fi"#;
+/// The volume is all zeros, so inode tables and journal need no writes. The features are listed
+/// because this machine's defaults may be too new for the kernel of the next writer. A small
+/// journal bounds the time of a failover.
+const FORMAT: &str = r#"journal=; [ "$(stat -c %s "$2")" -lt 4000000000 ] || journal=-Jsize=64
+features=none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg
+features=$features,sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum
+mkfs.ext4 -q -F -m 0 -b 4096 -i 16384 -I 256 $journal -O $features \
+    -E nodiscard,lazy_itable_init=1,lazy_journal_init=1 "$loop""#;
+const MOUNT: &str = r#"mkdir -p "$1"
+mount -n -w -t ext4 -o nodev,discard,noinit_itable,errors=remount-ro "$loop" "$1"
+sync "$loop""#;
+/// Online only: unlike the kernel, an offline `resize2fs` does not survive a power cut. The working
+/// directory keeps the loop device ours, and `stat` makes the kernel see the new size.
+const GROW: &str = r#"cd "$1"; loop=$(findmnt --noheadings --output SOURCE --mountpoint "$1")
+stat "$2"; losetup --set-capacity "$loop"; resize2fs "$loop""#;
+/// Removing a mount point also detaches its copies in other mount namespaces, and leaves no empty
+/// directory that could be mistaken for the volume.
+const UNMOUNT: &str = r#"path=$(realpath -m "${1%/*}")/${1##*/}
+while umount -n --lazy --no-canonicalize "$path" 2>/dev/null; do :; done
+rm -df "$path""#;
+
+/// Why this machine cannot mount replicated volumes, with the remedy.
+pub fn missing_prerequisite() -> Option<String> {
+    if !rustix::process::geteuid().is_root() {
+        return Some("the worker does not run as root".to_owned());
+    }
+    for (path, module) in [("/dev/fuse", "fuse"), ("/dev/loop-control", "loop")] {
+        if let Err(error) = File::options().read(true).write(true).open(path) {
+            return Some(format!(
+                "cannot open {path} ({error}): run `modprobe {module}`, and restart the worker"
+            ));
+        }
+    }
+    for (program, package) in PROGRAMS {
+        if !PATH
+            .split(':')
+            .any(|dir| Path::new(dir).join(program).exists())
+        {
+            return Some(format!(
+                "{program} is missing: install {package}, and restart the worker"
+            ));
+        }
+    }
+    let error = TaskFence::new().err()?;
+    Some(format!(
+        "tasks cannot be frozen ({error}): the worker needs writable cgroups"
+    ))
+}
+
+/// Mounts a temporary copy of a volume at `dir`. It is writable, to replay the journal.
+pub async fn mount_image(image: &Path, dir: &Path) -> io::Result<()> {
+    let script = r#"mkdir -p "$1"
+mount -n -t ext4 -o loop,nodev,nosuid,noexec,noatime,noinit_itable "$2" "$1""#;
+    run(script, &[dir, image]).await
+}
+
+/// Detaches whatever is mounted at `path`, and removes the mount point.
+pub async fn unmount(path: &Path) -> io::Result<()> {
+    run(UNMOUNT, &[path]).await
+}
+
+/// Destroys the contents of `image`.
+pub(crate) async fn format_and_mount(image: &Path, dir: &Path) -> io::Result<()> {
+    run(&[ATTACH, FORMAT, MOUNT].join("\n"), &[dir, image]).await
+}
+
+pub(crate) async fn mount(image: &Path, dir: &Path) -> io::Result<()> {
+    run(&[ATTACH, MOUNT].join("\n"), &[dir, image]).await
+}
+
+/// Makes the mounted file system as large as its image, if it is not.
+pub(crate) async fn grow(image: &Path, dir: &Path) -> io::Result<()> {
+    run(GROW, &[dir, image]).await
+}
+
+pub(crate) async fn sync(dir: &Path) -> io::Result<()> {
+    run(r#"mountpoint "$1" >&2; sync --file-system "$1""#, &[dir]).await
+}
+
+pub(crate) async fn is_shutting_down() -> bool {
+    let script = r#"[ "$(systemctl is-system-running)" = stopping ]"#;
+    Path::new("/run/systemd/system").exists() && run(script, &[]).await.is_ok()
+}
+
+async fn run(script: &str, arguments: &[&Path]) -> io::Result<()> {
+    let output = Command::new("/bin/sh")
+        .args(["-ec", script, "sh"])
+        .args(arguments)
+        .env_clear()
+        .env("PATH", PATH)
+        .stdin(Stdio::null())
+        .kill_on_drop(true)
+        .output()
+        .await?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let message = String::from_utf8_lossy(&output.stderr);
+    let message = Vec::from_iter(message.split_whitespace()).join(" ");
+    Err(io::Error::other(format!("{message} ({})", output.status)))
+}
