@@ -15,16 +15,19 @@ use tracing_subscriber::{EnvFilter, Layer, fmt};
 const QUIET: &str = "fjall=warn,lsm_tree=warn";
 
 /// The crates of the node that write log messages. In a filter, `node` stands for all of them.
-const NODE_CRATES: [&str; 19] = [
+const NODE_CRATES: [&str; 23] = [
     "api",
     "backup_schedule",
+    "block_store",
     "bridge",
     "broker",
     "control",
+    "device",
     "etcd",
     "handle",
     "host",
     "kafka",
+    "kernel_device",
     "manager",
     "proxy",
     "registry",
@@ -32,6 +35,7 @@ const NODE_CRATES: [&str; 19] = [
     "rt",
     "secrets",
     "site",
+    "storage",
     "telemetry",
     "tls",
     "worker",

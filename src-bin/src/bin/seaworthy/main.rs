@@ -5,7 +5,8 @@
 //! signals; [`init`], process 1 of a container; [`dev`] with [`dev_workers`], a development
 //! cluster; [`start`], the start of a node; [`restore_env`] and [`drill`], restored clusters;
 //! [`site_drill`] and [`drill_copy`]; [`restart`]; [`witness`]; [`os`]; [`logs`]; [`profiles`];
-//! [`wal`]; [`shim`]; [`terminal`]; [`machine`], the commands `init` and `join`; [`data_mount`].
+//! [`wal`]; [`shim`]; [`terminal`]; [`machine`], the commands `init` and `join`; [`data_mount`];
+//! [`volumes`], the processes of replicated volumes.
 //!
 //! Every command that a scenario can run is in the crate `cli`.
 #![expect(
@@ -32,6 +33,7 @@ mod shim;
 mod site_drill;
 mod start;
 mod terminal;
+mod volumes;
 mod wal;
 mod webhooks;
 mod witness;
@@ -102,6 +104,9 @@ fn run(args: Vec<String>) -> io::Result<u8> {
     match args.as_slice() {
         [_, word, dir] if word == data_mount::CHECK_MOUNT => {
             return data_mount::check_for_unit(Path::new(dir)).map(|()| 0);
+        }
+        [_, word, options] if volumes::SUBCOMMANDS.contains(&word.as_str()) => {
+            return volumes::run(word, options).map(|()| 0);
         }
         [_, word, gateway, has_route] if word == bridge::RUN_PROBE => {
             let gateway = gateway.parse().map_err(io::Error::other)?;

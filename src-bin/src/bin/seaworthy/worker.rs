@@ -9,6 +9,7 @@
 
 use crate::crashes::Crashes;
 use crate::os::{self, StopSignals};
+use crate::volumes::LocalHost;
 use crate::{logs, restart};
 use base::config::LogFormat;
 use base::knobs::Knobs;
@@ -203,7 +204,9 @@ pub(crate) async fn start(
         }
     };
     let proxy: Arc<dyn ProxyHandle> = Arc::new(proxy);
-    let started = worker::start(env, config, knobs, executor, Some(proxy)).await;
+    let mounter = mounter::new(&env, Arc::new(LocalHost::new(&config, means)));
+    let started =
+        worker::start_with_mounter(env, config, knobs, executor, Some(proxy), Some(mounter)).await;
     started
         .map(|worker| (worker, crashes))
         .map_err(|error| Error::local(format!("the worker in {name} cannot start: {error}"), ""))

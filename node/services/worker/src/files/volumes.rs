@@ -34,7 +34,7 @@ use worker_protocol::assignment::Assignment;
 /// Directory of the records.
 pub(crate) const RECORDS: &str = "volumes-known";
 /// Directory of the mount points of replicated volumes ([`crate::mounts`]).
-pub(crate) const MOUNTS: &str = "mounts";
+pub const MOUNTS: &str = "mounts";
 /// Contents of the record of a volume that is on another file system than the worker's directory.
 const MOUNTED: &str = "mounted";
 /// The directory in a volume that tasks see.
