@@ -242,6 +242,21 @@ pub enum Debug {
         #[arg(value_name = "DIR")]
         dir: String,
     },
+    /// Write a replica of a volume as a plain ext4 image; exit code 7 if blocks are corrupt
+    VolumeImage(VolumeImage),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+pub struct VolumeImage {
+    /// Data directory of a stopped machine or worker
+    #[arg(value_name = "DIR")]
+    pub dir: String,
+    /// Name of the replicated volume
+    #[arg(value_name = "VOLUME")]
+    pub volume: String,
+    /// File to create
+    #[arg(value_name = "FILE")]
+    pub file: String,
 }
 
 /// Output format: the flag, then the environment variable, then tables.

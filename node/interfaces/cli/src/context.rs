@@ -93,6 +93,8 @@ pub enum HostCommand {
     SavePrivate { path: String, text: TokenText },
     /// Show the write-ahead log in a data directory.
     Wal { dir: String, output: Output },
+    /// Write the replica of a volume as a plain image.
+    VolumeImage(crate::args::VolumeImage, Output),
     /// Create a cluster from a backup.
     Restore {
         config: Box<Config>,

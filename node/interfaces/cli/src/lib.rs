@@ -176,6 +176,9 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         Command::Debug(Debug::Wal { dir }) => {
             return context.host(HostCommand::Wal { dir, output }).await;
         }
+        Command::Debug(Debug::VolumeImage(image)) => {
+            return context.host(HostCommand::VolumeImage(image, output)).await;
+        }
         Command::Completion { shell } => return completion(shell, context),
         Command::Man { dir } => {
             let files = man::pages().map_err(|error| Error::local(error.to_string(), ""))?;

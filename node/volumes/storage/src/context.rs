@@ -11,7 +11,7 @@ use raft::eraftpb::Message;
 use rt::{Env, Instant, IoThread, TaskGroup};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::{mpsc, watch};
 use transport::Transport;
@@ -30,6 +30,10 @@ pub(crate) struct Context {
     pub read_thread: IoThread,
     /// For resyncs, the scrub and copies of images.
     pub copy_thread: IoThread,
+    /// The replicas share the rate of the scrub, and that of the copies from each peer.
+    pub scrub_turn: tokio::sync::Mutex<()>,
+    pub fetch_turns: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<()>>>>,
+    pub copies_begun: AtomicU64,
     /// The last desired state from the worker.
     pub received: watch::Sender<Option<DesiredState>>,
     /// The desired state in effect.
@@ -109,6 +113,9 @@ impl Context {
             transport: shared.transport.clone(),
             read_thread: shared.env.io_threads.open("volume reads"),
             copy_thread: shared.env.io_threads.open("volume copies"),
+            scrub_turn: tokio::sync::Mutex::default(),
+            fetch_turns: Mutex::default(),
+            copies_begun: AtomicU64::new(0),
             received: watch::Sender::default(),
             desired: watch::Sender::default(),
             report: watch::Sender::new(StorageReport {

@@ -4,12 +4,15 @@
 //! time. A caller that gives up a request must drop the stream.
 
 use crate::context::Context;
+use crate::images;
 use base::error::{Code, Error};
+use base::types::GroupId;
 use cluster_types::storage::{DesiredState, StorageReport};
 use rt::Stream;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -23,6 +26,7 @@ const FRAME_BYTES_MAX: usize = 16 << 20;
 pub(crate) enum Request {
     Sync(Option<DesiredState>),
     Changed,
+    CopyImages(Vec<GroupId>),
     Stop,
 }
 
@@ -38,6 +42,12 @@ pub async fn sync(
 /// after [`CHANGE_WAIT`].
 pub async fn changed(stream: &mut Stream) -> Result<StorageReport, Error> {
     call(stream, &Request::Changed).await
+}
+
+/// Copies local replicas to plain images of one moment, and returns their paths in the order of
+/// `groups`. The files are deleted when the stream is closed, or by its next copy.
+pub async fn copy_images(stream: &mut Stream, groups: &[GroupId]) -> Result<Vec<PathBuf>, Error> {
+    call(stream, &Request::CopyImages(groups.to_vec())).await
 }
 
 /// Begins a graceful stop.
@@ -65,6 +75,7 @@ pub(crate) async fn serve(context: Arc<Context>, mut stream: Stream) {
 
 async fn handle(context: &Arc<Context>, stream: &mut Stream) -> io::Result<()> {
     let mut last = StorageReport::default();
+    let mut kept: Option<images::Images> = None;
     loop {
         match read_frame::<Request>(stream).await? {
             Request::Sync(new) => {
@@ -80,6 +91,16 @@ async fn handle(context: &Arc<Context>, stream: &mut Stream) -> io::Result<()> {
                 context.env.clock.timeout(CHANGE_WAIT, due).await.ok();
                 last = report(context).await;
                 respond(stream, Ok(&last)).await?;
+            }
+            Request::CopyImages(groups) => {
+                drop(kept.take());
+                let copied = tokio::select! {
+                    biased; // A caller that has gone needs no copy.
+                    _ = stream.read_u8() => return Ok(()),
+                    copied = images::copy(context, &groups) => copied,
+                };
+                let paths = copied.map(|copied| kept.insert(copied).paths.clone());
+                respond(stream, paths).await?;
             }
             Request::Stop => {
                 context.stop();

@@ -6,14 +6,16 @@
 //! Reading order: [`run`], here; `directory`, its identity and saved state; `context`, what its
 //! tasks share; `event_loop`; `peers`, requests between processes; [`control`], requests of the
 //! worker; `reconciler`, which opens and deletes replicas; `monitor`, their members and reports;
-//! `devices`; `resync` and `scrub`.
+//! `devices`; `resync` and `scrub`; `images`, for backups; [`offline`].
 
 mod context;
 pub mod control;
 mod devices;
 mod directory;
 mod event_loop;
+mod images;
 mod monitor;
+pub mod offline;
 mod peers;
 mod reconciler;
 mod resync;
@@ -114,10 +116,10 @@ pub async fn run(
         setup.credentials_dir,
         files_thread.clone(),
     );
+    images::remove_all(&context);
     tasks.spawn(reconciler.run());
     tasks.spawn(accept(Arc::clone(&context), setup.devices, devices::serve));
     tasks.spawn(accept(Arc::clone(&context), setup.control, control::serve));
-    tasks.spawn(scrub::run(Arc::clone(&context)));
     let stopped = Arc::clone(&context);
     tasks.spawn(async move {
         stop.await;
@@ -139,6 +141,8 @@ pub async fn run(
     for replica in context.replicas() {
         replica.tasks.stop().await;
     }
+    // No job may write to an image after the lock is released.
+    context.copy_thread.run(|| ()).await.ok();
     if let Some(reason) = lost {
         // If this fails, the next start finds the loss again.
         let dirs = Dirs::new(&setup.dir);

@@ -54,9 +54,12 @@ pub(crate) async fn on_peer_request(
 
 fn readiness(context: &Context, group: GroupId) -> Readiness {
     Readiness {
-        is_exact: context
-            .replica(group)
-            .is_some_and(|replica| replica.status.borrow().is_exact),
+        is_exact: context.replica(group).is_some_and(|replica| {
+            // The member that it replaces may have the only intact copy of a block.
+            let is_stuck = replica.resync.is_repair_stuck.load(Ordering::Relaxed);
+            let image = replica.status.borrow();
+            image.is_exact && (image.corrupt_blocks == 0 || is_stuck)
+        }),
         version: context
             .with_group(group, |group| group.version)
             .unwrap_or(0),

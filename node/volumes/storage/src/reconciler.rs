@@ -3,7 +3,7 @@
 use crate::context::{Context, Replica};
 use crate::directory::{self, Saved};
 use crate::peers::PeerAccess;
-use crate::{CLUSTER, monitor, resync};
+use crate::{CLUSTER, monitor, resync, scrub};
 use base::error::Error;
 use base::sync::lock;
 use base::types::{GroupId, Incarnation, NodeId};
@@ -285,11 +285,10 @@ async fn open(context: &Arc<Context>, saved: &Saved, group: &Group) -> Result<()
         promotion: Mutex::new(saved.promotions.get(&id).copied()),
     });
     lock(&context.replicas).insert(id, Arc::clone(&replica));
-    replica
-        .tasks
-        .spawn(resync::run(Arc::clone(context), Arc::clone(&replica)));
-    replica
-        .tasks
-        .spawn(monitor::run(Arc::clone(context), Arc::clone(&replica)));
+    let tasks = &replica.tasks;
+    tasks.spawn(scrub::run(Arc::clone(context), Arc::clone(&replica)));
+    tasks.spawn(scrub::repair(Arc::clone(context), Arc::clone(&replica)));
+    tasks.spawn(resync::run(Arc::clone(context), Arc::clone(&replica)));
+    tasks.spawn(monitor::run(Arc::clone(context), Arc::clone(&replica)));
     Ok(())
 }

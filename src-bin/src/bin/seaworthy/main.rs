@@ -33,6 +33,7 @@ mod shim;
 mod site_drill;
 mod start;
 mod terminal;
+mod volume_image;
 mod volumes;
 mod wal;
 mod webhooks;
@@ -292,6 +293,7 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
         HostCommand::Join(join) => machine::run(&join.machine, Some(&join)).await,
         HostCommand::Leave(options) => machine::leave(&options).await,
         HostCommand::Dev(options) => dev::run(&options).await,
+        HostCommand::VolumeImage(image, output) => volume_image::run(image, output).await,
         HostCommand::Wal { dir, output } => wal::run(&dir, output).await,
         HostCommand::SavePrivate { path, text } => {
             let saved = ::machine::save_private(Path::new(&path), &text.0);
