@@ -38,9 +38,13 @@ const MOUNT: &str = r#"mkdir -p "$1"
 mount -n -w -t ext4 -o nodev,discard,noinit_itable,errors=remount-ro "$loop" "$1"
 sync "$loop""#;
 /// Online only: unlike the kernel, an offline `resize2fs` does not survive a power cut. The working
-/// directory keeps the loop device ours, and `stat` makes the kernel see the new size.
+/// directory keeps the loop device ours. `stat` updates the kernel's size of the image, unless a
+/// write completes meanwhile.
 const GROW: &str = r#"cd "$1"; loop=$(findmnt --noheadings --output SOURCE --mountpoint "$1")
-stat "$2"; losetup --set-capacity "$loop"; resize2fs "$loop""#;
+until [ "$(stat --cached=never -c %s "$2")" = "$(stat --cached=always -c %s "$2")" ]; do
+    sleep 0.1
+done
+losetup --set-capacity "$loop"; resize2fs "$loop""#;
 /// Removing a mount point also detaches its copies in other mount namespaces, and leaves no empty
 /// directory that could be mistaken for the volume.
 const UNMOUNT: &str = r#"path=$(realpath -m "${1%/*}")/${1##*/}

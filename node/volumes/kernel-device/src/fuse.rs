@@ -23,6 +23,8 @@ const BLOCK_BYTES: u32 = 4096;
 /// Their product bounds the memory of requests that wait for the device.
 const REQUEST_BYTES_MAX: u32 = 512 << 10;
 const REQUESTS_MAX: u16 = 32;
+/// Each `mount -o loop` on the machine reads them, and must not depend on this process.
+const ATTRIBUTES_TTL: Duration = Duration::from_secs(1 << 30);
 
 pub(crate) struct Server {
     pub(crate) has_flushed: Arc<AtomicBool>,
@@ -88,8 +90,7 @@ impl Filesystem for Image {
             blksize: BLOCK_BYTES,
             flags: 0,
         };
-        // Not cached, because the volume can grow.
-        reply.attr(&Duration::ZERO, &attributes);
+        reply.attr(&ATTRIBUTES_TTL, &attributes);
     }
 
     /// The loop device takes the granularity of discards from this.
