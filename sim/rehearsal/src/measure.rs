@@ -248,6 +248,17 @@ impl Evidence<'_> {
                 "Clients reach {label} over UDP or at the address of its machine, which is not simulated."
             ));
         }
+        let mut relays = self.stage.blueprint.settings.relays.iter();
+        let is_lost =
+            |relay: &&String| self.damage.touches(relay) && !self.damage.full.contains(*relay);
+        if let Some(relay) = relays.find(is_lost)
+            && let Some(own) = self.stage.service(name)
+            && own.dependencies().next().is_some()
+        {
+            reasons.push(format!(
+                "{relay} relays connections that were opened while a link was cut. They would be reset, which is not simulated."
+            ));
+        }
         for service in self.stage.with_dependencies(name) {
             reasons.extend_from_slice(&service.unknown);
             if self.full_disk(service).is_some() {

@@ -105,6 +105,9 @@ pub struct WorkerTraffic {
     /// The ports of other workers, as `host:port`, at which its last tunnel got no connection.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreached: Vec<String>,
+    /// Open connections between other workers that it relays.
+    #[serde(default, skip_serializing_if = "service::is_default")]
+    pub relayed: usize,
 }
 
 /// A port on which a worker cannot listen.
@@ -183,4 +186,7 @@ pub struct CallsAnswer {
     /// Where failing calls begin.
     #[serde(default)]
     pub roots: Vec<CascadeRoot>,
+    /// The workers that relay connections, which outlast the repair of a link.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub relays: Vec<String>,
 }

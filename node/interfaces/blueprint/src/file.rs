@@ -49,6 +49,8 @@ struct SettingsTable {
     zone_round_trip: Option<String>,
     floating_ip: Option<String>,
     load_balancer: Option<String>,
+    #[serde(default)]
+    relays: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -147,6 +149,7 @@ impl Blueprint {
                 zone_round_trip_ms: time("zone_round_trip", file.settings.zone_round_trip)?,
                 floating_ip: file.settings.floating_ip,
                 load_balancer_ms: time("load_balancer", file.settings.load_balancer)?,
+                relays: file.settings.relays,
             },
             machines,
             services: file
@@ -179,6 +182,7 @@ impl Blueprint {
             "zone_round_trip": self.settings.zone_round_trip_ms.map(time_text),
             "floating_ip": self.settings.floating_ip,
             "load_balancer": self.settings.load_balancer_ms.map(time_text),
+            "relays": self.settings.relays,
         });
         text += &table("[settings]", &settings);
         for machine in &self.machines {

@@ -63,6 +63,8 @@ pub struct Settings {
     pub floating_ip: Option<String>,
     /// If clients enter through a load balancer, the time in which it detects a dead machine.
     pub load_balancer_ms: Option<u64>,
+    /// The machines that relay open connections between others.
+    pub relays: Vec<String>,
 }
 
 /// What fails as a whole. Its manager and its worker both have its name.

@@ -208,6 +208,11 @@ impl RelayServer {
         }
     }
 
+    /// The number of connections that pass through this worker.
+    pub fn relayed(&self) -> usize {
+        RELAYED_MAX - self.places.available_permits()
+    }
+
     /// Takes over a connection from `host:port` that begins with [`PREFACE`]. It must have shown
     /// the certificate of `caller`, from this cluster.
     pub fn adopt(&self, stream: Stream, from: &str, caller: WorkerId) {

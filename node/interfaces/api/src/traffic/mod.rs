@@ -161,9 +161,11 @@ pub(crate) async fn calls(call: ApiRequest) -> Result<CallsAnswer, Error> {
     let (mut problems, mut sums) = (Vec::new(), Sums::default());
     let (mut budgets, mut map) = (Budgets::default(), CallMap::default());
     let mut reports = reports(&call.api, &cluster);
-    while let Some((_, response)) = reports.next().await {
+    let mut relays = Vec::new();
+    while let Some((worker, response)) = reports.next().await {
         match response {
             Ok(response) => {
+                relays.extend((response.relayed > 0).then_some(worker));
                 sums.add(&response);
                 budgets.add(&response);
                 map.add(&response);
@@ -178,6 +180,7 @@ pub(crate) async fn calls(call: ApiRequest) -> Result<CallsAnswer, Error> {
         problems,
         budgets: services.filter_map(|service| budgets.of(service)).collect(),
         roots: map.roots(&cluster, None, |_| true),
+        relays,
     })
 }
 

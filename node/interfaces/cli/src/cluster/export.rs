@@ -70,6 +70,7 @@ pub(crate) async fn run(remote: &Remote, context: &Context) -> Result<CommandOut
             graph.add(caller, &calls.service, None);
         }
     }
+    blueprint.settings.relays = traffic.relays;
     if !traffic.problems.is_empty() {
         let note = "Some workers did not report their traffic, so `depends_on` may be incomplete.";
         blueprint.notes.push(note.to_owned());

@@ -357,6 +357,7 @@ async fn tasks(server: &Server) -> Result<HttpResponse, Error> {
 async fn traffic(server: &Server, query: &str) -> Result<HttpResponse, Error> {
     let traffic = server.budgets.traffic().await;
     let mut traffic = traffic.map_err(|why| Error::new(Code::Timeout, why))?;
+    traffic.relayed = server.relay.relayed();
     if let Some(ids) = query.strip_prefix("services=") {
         let ids: Result<Vec<u64>, _> = ids.split(',').map(str::parse).collect();
         let invalid = |_| Error::new(Code::InvalidArgument, "`services` must be a list of ids");

@@ -53,6 +53,7 @@ impl ProxyHandle for Proxy {
         Box::pin(async {
             let services = self.counts();
             Ok(WorkerTraffic {
+                relayed: 0, // The worker relays, not its proxy.
                 connections: self.connections(),
                 services,
                 unreached: self.tunnels().unreached(),
