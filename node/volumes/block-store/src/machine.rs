@@ -367,6 +367,8 @@ impl StateMachine for Machine {
     }
 
     fn freeze(&mut self) -> Result<Applied<Self>, String> {
+        // A snapshot has no blocks, so a start can use it only with a checkpoint.
+        self.answer(())?;
         let (Index(index), Term(term)) = self.position();
         let view = Frozen {
             cluster: self.setup.cluster,

@@ -105,7 +105,7 @@ impl Resync<'_> {
     async fn catch_up(&mut self, mut offer: Offer) {
         let (context, replica) = (self.context, self.replica);
         let (clock, group) = (&context.env.clock, replica.group);
-        let (mut is_released, mut must_verify) = (false, true);
+        let (mut is_released, mut must_verify, mut has_warned) = (false, true, false);
         loop {
             if self.offers.has_changed().unwrap_or(false)
                 && let Some(newer) = self.take_offer()
@@ -135,6 +135,9 @@ impl Resync<'_> {
             };
             if let Err(error) = result {
                 tracing::debug!(%group, %source, %error, "a pass of a resync has failed");
+                if error.code == Code::ReadOnly && !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(%group, %error, "a resync waits for disk space");
+                }
                 clock.sleep(PAUSE).await;
             }
         }

@@ -334,3 +334,26 @@ async fn a_writer_without_a_link_to_the_leader_takes_over() {
         .await;
     cluster.check(&second, 50).await;
 }
+
+#[tokio::test]
+async fn a_copy_repairs_a_lost_image_and_equals_the_offline_image() {
+    let mut cluster = Cluster::new().await;
+    let device = cluster.attach(1, 1).await;
+    cluster.write(&device, 10).await;
+    std::fs::write(cluster.dir_of(1).join("groups/7/volume/image"), "").unwrap();
+    let stream = &mut cluster.nodes.get_mut(&1).unwrap().control;
+    let paths = control::copy_images(stream, &[GROUP]).await.unwrap();
+    let copy = std::fs::read(&paths[0]).unwrap();
+    for chunk in 0..CHUNKS as usize {
+        assert!(copy[chunk << 20..].starts_with(&[10 + chunk as u8; CHUNK_BYTES]));
+    }
+
+    let (dir, out) = (cluster.dir_of(1), cluster.dir.path().join("image"));
+    assert!(
+        crate::offline::recover(&dir, GROUP, &out).is_err(),
+        "in use"
+    );
+    cluster.stop(1).await;
+    crate::offline::recover(&dir, GROUP, &out).unwrap();
+    assert!(std::fs::read(out).unwrap() == copy);
+}

@@ -48,6 +48,12 @@ struct Member {
 }
 
 impl Member {
+    fn note_checkpoint(&mut self) {
+        if fs::read(self.node.path("state")).unwrap() != self.durable.state {
+            self.durable = Files::read(&self.node);
+        }
+    }
+
     /// Each page since `durable` is kept, dropped or torn. If the last step has made a checkpoint,
     /// this is a power loss before its rename.
     fn lose_power(&mut self, rng: &mut Rng) {
@@ -91,6 +97,7 @@ fn step_resync(members: &mut [Member], id: usize, rng: &mut Rng) -> bool {
             index: members[source].node.status().applied,
             in_flight: None,
         });
+        members[source].note_checkpoint();
         return false;
     };
     let node = &mut members[id].node;
@@ -139,9 +146,8 @@ fn run(seed: u64) -> usize {
         let member = &mut members[id];
         if rng.u8(..20) == 0 {
             member.lose_power(&mut rng);
-        } else if fs::read(member.node.path("state")).unwrap() != member.durable.state {
-            member.durable = Files::read(&member.node);
         }
+        member.note_checkpoint();
         let (applied, block) = (member.node.status().applied, BLOCKS[rng.usize(..8)]);
         if let Ok(value) = member.node.read(block) {
             assert_eq!(value, log.value(applied.0, block), "seed {seed}");
