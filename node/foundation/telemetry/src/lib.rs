@@ -20,6 +20,7 @@ mod page;
 pub mod slow;
 mod streams;
 mod table;
+pub mod volumes;
 pub mod witness;
 pub mod worker;
 
@@ -388,7 +389,11 @@ mod tests {
 
     #[test]
     fn names_and_lines_follow_prometheus_rules() {
-        let others = worker::TABLE.iter().chain(witness::TABLE).copied();
+        let others = worker::TABLE
+            .iter()
+            .chain(witness::TABLE)
+            .chain(volumes::TABLE)
+            .copied();
         for family in families().chain(others) {
             if family.kind == Kind::Gauge && family.name.ends_with("_total") {
                 assert!(CALLED_TOTAL.contains(&family.name), "{}", family.name);

@@ -14,7 +14,7 @@ const BEHIND_ENTRIES: u64 = 5_000;
 pub struct HealthCondition {
     pub kind: ConditionKind,
     pub severity: Severity,
-    /// The name of the manager, worker, service or topic. Empty if it is about several.
+    /// The name of the manager, worker, service, volume or topic. Empty if it is about several.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub object: String,
     /// What is wrong, in one sentence.
@@ -108,6 +108,7 @@ const DIAGNOSE: &str = "seaworthy cluster diagnose DIR";
 const FREE_SPACE: &str = "free space, or delete keys and run: seaworthy kv compact";
 const INSPECT_TOPIC: &str = "seaworthy topic inspect NAME";
 const INSPECT_NODE: &str = "seaworthy node inspect NAME";
+const INSPECT_VOLUME: &str = "seaworthy volume inspect NAME";
 const EXPLAIN: &str = "seaworthy service explain NAME";
 
 kinds! {
@@ -158,6 +159,13 @@ kinds! {
     RecordsRefused "records_refused": Failure Topics "RecordsRefused",
         ["topic refuses records", "topics refuse records"],
         "free space, or keep less: seaworthy topic set NAME retention.ms=N";
+    /// A majority of the volume's replicas was removed or wiped.
+    VolumeLost "volume_lost": Failure Workers "Degraded",
+        ["volume has lost its quorum", "volumes have lost their quorum"],
+        "restore it from a backup, or see: seaworthy volume promote --help";
+    /// Too few replicas of the volume work, so its I/O waits.
+    VolumeUnavailable "volume_unavailable": Failure Workers "Degraded",
+        ["volume is unavailable", "volumes are unavailable"], INSPECT_VOLUME;
     /// No machine holds the floating IP.
     FloatingIpDown "floating_ip_down": Failure Workers "Degraded",
         ["floating IP is down", "floating IPs are down"], "seaworthy floating-ip ls";
@@ -199,6 +207,20 @@ kinds! {
     WorkerDegraded "worker_degraded": Warning Workers "WorkerDegraded",
         ["worker lacks ports", "workers lack ports"],
         "free the port on its machine, or publish another one";
+    /// The volume has fewer than three current replicas.
+    VolumeDegraded "volume_degraded": Warning Workers "Degraded",
+        ["volume lacks replicas", "volumes lack replicas"], INSPECT_VOLUME;
+    /// A replica of the volume has corrupt blocks that are not repaired yet.
+    VolumeCorrupt "volume_corrupt": Warning Workers "Degraded",
+        ["volume has corrupt blocks", "volumes have corrupt blocks"],
+        "check that disk, and keep the other replicas up; see: seaworthy volume inspect NAME";
+    /// The replicated volume is nearly full.
+    VolumeNearlyFull "volume_nearly_full": Warning Workers "Degraded",
+        ["volume is nearly full", "volumes are nearly full"], "seaworthy volume resize NAME SIZE";
+    /// The disk with the worker's replicas is nearly full.
+    StorageDiskLow "storage_disk_low": Warning Workers "Degraded",
+        ["worker lacks space for replicas", "workers lack space for replicas"],
+        "free space on its machine, or delete files in its volumes; see: seaworthy volume ls";
     /// Only one machine can hold the floating IP, or a restore has disabled it.
     FloatingIpDegraded "floating_ip_degraded": Warning Workers "Degraded",
         ["floating IP needs attention", "floating IPs need attention"], "seaworthy floating-ip ls";

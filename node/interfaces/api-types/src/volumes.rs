@@ -2,6 +2,7 @@
 
 use crate::header::ReadHeader;
 use base::types::{TaskId, WorkerId};
+use cluster_types::storage::ReplicaState;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service::check::NAME_PATTERN;
@@ -39,7 +40,7 @@ pub struct VolumeInfo {
     pub services: Vec<String>,
     /// Tasks on workers that mount the volume.
     pub tasks: Vec<TaskId>,
-    /// True if its files were on a disk that was replaced.
+    /// True if its files were on a disk that was replaced, or if its quorum is lost for good.
     #[serde(default)]
     pub lost: bool,
     /// Its size limit; zero for none.
@@ -57,6 +58,122 @@ pub struct VolumeInfo {
     /// The stack that owns it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
+    /// Absent for a local volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<VolumeReplication>,
+}
+
+/// The replicas of a volume. Its `node` is the one that may write.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VolumeReplication {
+    pub status: ReplicationStatus,
+    pub replicas: Vec<VolumeReplica>,
+    /// Used space, to about 1 % of the size. Absent while it is not mounted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_bytes: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicationStatus {
+    /// It gets its replicas with its first task.
+    #[default]
+    Unused,
+    /// Its first replicas have not elected a leader yet.
+    Creating,
+    /// Three replicas are current.
+    Healthy,
+    /// It works, but might not survive another failure.
+    Degraded,
+    /// I/O waits until replicas return.
+    Unavailable,
+    /// A majority of its replicas is gone for good. It needs a promotion or a restore.
+    Lost,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VolumeReplica {
+    pub node: String,
+    /// False until a new replica is complete.
+    pub voter: bool,
+    /// Absent if the node is down, or has not reported it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<ReplicaState>,
+    /// Why the node has no working storage process.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// Present during a rebuild.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebuilt_percent: Option<u8>,
+    /// The space that it takes on the node's disk.
+    pub allocated_bytes: u64,
+    /// Blocks with a wrong checksum that are not repaired yet.
+    pub corrupt_blocks: u64,
+}
+
+impl VolumeReplication {
+    pub fn current_replicas(&self) -> usize {
+        self.replicas
+            .iter()
+            .filter(|replica| replica.is_current())
+            .count()
+    }
+
+    /// Such as `m1, m2, m3 (rebuilding 40%)`.
+    pub fn describe_replicas(&self) -> String {
+        let texts = self.replicas.iter().map(|replica| {
+            if replica.is_current() {
+                replica.node.clone()
+            } else {
+                format!("{} ({})", replica.node, replica.describe_state())
+            }
+        });
+        Vec::from_iter(texts).join(", ")
+    }
+}
+
+impl VolumeReplica {
+    pub fn is_current(&self) -> bool {
+        self.voter && self.state == Some(ReplicaState::Current)
+    }
+
+    pub fn describe_state(&self) -> String {
+        match (self.state, self.rebuilt_percent) {
+            (None, _) => self.error.as_deref().unwrap_or("starting").to_owned(),
+            (_, Some(percent)) => format!("rebuilding {percent}%"),
+            (Some(ReplicaState::Current), _) if !self.voter => "joining".to_owned(),
+            (Some(state), _) => state.to_string().replace('_', " "),
+        }
+    }
+}
+
+impl std::fmt::Display for ReplicationStatus {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str(&format!("{self:?}").to_lowercase())
+    }
+}
+
+/// Makes a local volume replicated, or a replicated one local.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = ConvertVolumeRequest { replicated: false, size_bytes: None })]
+pub struct ConvertVolumeRequest {
+    pub replicated: bool,
+    /// Zero for the default; absent: what its services ask for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size_bytes: Option<u64>,
+}
+
+/// Continues a volume from its last replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = PromoteVolumeRequest { node: None, lose_writes: true })]
+pub struct PromoteVolumeRequest {
+    /// The worker with that replica; only needed if several are left.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Must be true: the replica may lack writes that were acknowledged.
+    pub lose_writes: bool,
 }
 
 /// Response with one volume.
@@ -80,7 +197,7 @@ pub struct VolumesAnswer {
     pub fresh: ReadHeader,
 }
 
-/// A move or an import.
+/// A move, a conversion or an import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeTransfer {
     /// The `copy` of the volume after a success.
@@ -88,6 +205,9 @@ pub struct VolumeTransfer {
     /// The node that gets the files.
     pub node: String,
     pub import: bool,
+    /// Whether it changes the volume from local to replicated, or back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub conversion: bool,
 }
 
 /// Moves a volume, or changes its size limit.

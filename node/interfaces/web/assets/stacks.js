@@ -122,7 +122,7 @@ function Volumes({ stack }) {
   const usage = useNodesUsage().value?.nodes;
   const volumes = all?.filter((volume) => !stack || volume.stack === stack).map((volume) => ({
     ...volume,
-    usedBytes: usage?.[volume.node]?.volumes_bytes[`${volume.name}.${volume.copy}`],
+    usedBytes: volume.replication?.used_bytes ?? usage?.[volume.node]?.volumes_bytes[`${volume.name}.${volume.copy}`],
     backupMs: status.volumes_ms[volume.name],
   }));
   return html`
@@ -134,9 +134,35 @@ function Volumes({ stack }) {
         html`<${Table} label="Volumes" columns=${VOLUME_COLUMNS} items=${volumes} keyOf=${(volume) => volume.name} empty="No volumes." />`
       }
     </section>
+    <${Replicas} volumes=${volumes?.filter((volume) => volume.replication) ?? []} />
     ${status && !stack && html`<${Backups} ...${status} />`}
   `;
 }
+
+const REPLICATION_KINDS = { healthy: "ok", unused: "off", creating: "wait", degraded: "busy" };
+
+function replicaText({ node, voter, state, error, rebuilt_percent: percent }) {
+  if (state === "current") return voter ? node : `${node} (joining)`;
+  const word = state?.replace("_", " ") ?? error ?? "starting";
+  return `${node} (${word}${percent === undefined ? "" : ` ${percent}%`})`;
+}
+
+const REPLICA_COLUMNS = [
+  VOLUME_COLUMNS[0],
+  {
+    name: "Status",
+    width: "minmax(6rem, 1fr)",
+    cell: ({ replication: { status } }) => html`<${State} state=${{ word: status, kind: REPLICATION_KINDS[status] ?? "bad" }} />`,
+  },
+  { name: "Replicas", width: "minmax(0, 3fr)", cell: (volume) => volume.replication.replicas.map(replicaText).join(", ") },
+];
+
+const Replicas = ({ volumes }) =>
+  volumes.length > 0 &&
+  html`<section>
+    <h2>Replication</h2>
+    <${Table} label="Replication" columns=${REPLICA_COLUMNS} items=${volumes} keyOf=${(volume) => volume.name} />
+  </section>`;
 
 const Backups = ({ schedule, scheduled, manual }) => html`
   <section>

@@ -197,6 +197,12 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Begins to move a volume, and those joined with it. Their tasks stop meanwhile.
     MoveVolume: POST "/v1/volumes/{name}/move" (Json<MoveRequest>) -> Json<MoveStarted>,
         Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
+    /// Begins to copy a volume into a replicated or a local one. Its tasks stop meanwhile.
+    ConvertVolume: POST "/v1/volumes/{name}/convert" (Json<ConvertVolumeRequest>)
+        -> Json<WriteHeader>, Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
+    /// Continues a volume from its last replica, after the others were removed or wiped.
+    PromoteVolume: POST "/v1/volumes/{name}/promote" (Json<PromoteVolumeRequest>)
+        -> Json<WriteHeader>, Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
     /// Begins a crash-consistent export of a volume as a tar archive.
     StartExport: POST "/v1/volumes/{name}/exports" -> Json<ArchiveStarted>,
         Read, Operate(Volume), [VOLUME, WITH_EXPORT, MAX_PAUSE_MS, DUMP],

@@ -43,8 +43,8 @@ const SAMPLES: usize = 7;
 const YIELD_TASKS: u64 = 500;
 /// A disk is nearly full if more than this share is used, percent, and less than
 /// [`FREE_BYTES_MIN`] are free.
-const USED_PERCENT_MAX: u64 = 85;
-const FREE_BYTES_MIN: u64 = 16 << 30;
+pub(crate) const USED_PERCENT_MAX: u64 = 85;
+pub(crate) const FREE_BYTES_MIN: u64 = 16 << 30;
 const FULL_SOON: Duration = Duration::from_secs(4 * 86_400);
 /// A manager usually repairs corruption within seconds, but its disk still needs a look.
 const CORRUPTION_SHOWN: Duration = Duration::from_secs(3_600);
@@ -359,6 +359,7 @@ fn of_all_but_task_counts(
         found.push(Kind::ImageCopiesMissing.of(name, format!("service {name} has {copies}")));
     }
     found.extend(crate::traffic::floating_ips::conditions(&cluster.fleet));
+    found.extend(crate::volumes::replicas::conditions(&cluster.fleet.view));
     found.extend(certificates::conditions(
         &cluster.fleet,
         api.clock.wall_ms(),

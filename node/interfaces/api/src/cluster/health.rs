@@ -126,7 +126,8 @@ fn metrics_text(api: &Api) -> String {
     if let Some(bytes) = api.process.get().and_then(|usage| usage.rss_bytes) {
         api.metrics.resident_bytes.set(bytes as f64);
     }
-    api.handle.metrics_text()
+    let volumes = crate::volumes::replicas::metrics(&api.handle.cluster().fleet.view);
+    api.handle.metrics_text() + volumes.as_str()
 }
 
 /// The fields of a struct as JSON.

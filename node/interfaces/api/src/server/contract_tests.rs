@@ -129,6 +129,7 @@ pub(crate) fn sample(id: Id) -> (String, String) {
             // A worker that is down.
             ("name", Id::RemoveNode) => "w2",
             ("name", Id::RemoveMachine) => "n2",
+            ("name", Id::ConvertVolume | Id::PromoteVolume) => "blocks",
             // What the operations that create something have created.
             ("name", _) if removes => "new",
             _ => param.example,
@@ -164,6 +165,26 @@ pub(crate) fn prepare_sample(world: &TestServer, id: Id) {
                 .unwrap()
                 .voters
                 .push(removed);
+        });
+    }
+    if id == Id::ConvertVolume {
+        world.cluster(|cluster| {
+            let unused = scheduler::model::Volume {
+                name: "blocks".to_owned(),
+                is_replicated: true,
+                ..Default::default()
+            };
+            cluster
+                .fleet
+                .view
+                .volumes
+                .insert(unused.name.clone(), unused);
+        });
+    }
+    if id == Id::PromoteVolume {
+        world.cluster(|cluster| {
+            let left = [cluster_types::storage::ReplicaState::Current];
+            crate::volumes::replicas::tests::add_volume(&mut cluster.fleet.view, &left);
         });
     }
     let is_importing = matches!(id, Id::WriteImport | Id::CancelTransfer);

@@ -172,6 +172,8 @@ handlers! {
     ListVolumes => volumes::list,
     ShowVolume => volumes::show,
     MoveVolume => volumes::start_move,
+    ConvertVolume => volumes::convert,
+    PromoteVolume => volumes::promote,
     StartExport => volumes::start_export,
     ReadExport => volumes::read_export,
     StartImport => volumes::start_import,

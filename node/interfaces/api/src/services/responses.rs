@@ -12,6 +12,7 @@ use fleet::counts::count_tasks;
 use fleet::secret::Secret;
 use handle::MemberStatus;
 use scheduler::model::{Service, Status, Task, Volume, Worker};
+use scheduler::replicas::Redundancy;
 use service::spec::{Amounts, Spec};
 use service::status::Phase;
 use state::ClusterState;
@@ -232,6 +233,7 @@ impl<'a> VolumeUsers<'a> {
 
 pub(crate) fn volume_info(fleet: &Fleet, users: &VolumeUsers, volume: &Volume) -> VolumeInfo {
     let (name, node) = (volume.name.as_str(), volume.worker);
+    let set = fleet.view.replica_set(volume);
     let services = users.services.get(name).into_iter().flatten();
     let tasks = users.tasks.get(name).into_iter().flatten();
     VolumeInfo {
@@ -239,19 +241,23 @@ pub(crate) fn volume_info(fleet: &Fleet, users: &VolumeUsers, volume: &Volume) -
         node: node.map(|id| fleet.view.worker_name(id)),
         node_id: node,
         copy: volume.copy,
-        lost: volume.is_lost,
+        lost: set.map_or(volume.is_lost, |set| {
+            fleet.view.redundancy(set) == Redundancy::Lost
+        }),
         size_bytes: volume.size_bytes,
         failure: volume.failure.clone(),
         worker_path: volume.worker_path.clone(),
         stack: volume.stack.clone(),
+        replication: crate::volumes::replicas::replication(&fleet.view, volume),
         transfer: volume
             .transfer
             .map(|transfer| api_types::volumes::VolumeTransfer {
                 id: transfer.copy,
                 node: fleet.view.worker_name(transfer.to),
                 import: transfer.is_import,
+                conversion: !transfer.is_import && transfer.is_replicated != volume.is_replicated,
             }),
-        node_removed: node.is_some_and(|id| !fleet.view.workers.contains_key(&id)),
+        node_removed: set.is_none() && node.is_some_and(|id| !fleet.view.workers.contains_key(&id)),
         services: services.map(|&name| name.to_owned()).collect(),
         tasks: tasks.copied().collect(),
     }

@@ -2,6 +2,7 @@
 //! workers, and `transfers` is the leader's work on moves, imports and deletions.
 
 mod files;
+pub(crate) mod replicas;
 pub(crate) mod transfers;
 
 use crate::access::stacks::Visibility;
@@ -13,8 +14,8 @@ use api_types::params::{
     ARCHIVE, DUMP, FROM_OFFSET, LAST_PART, MAX_PAUSE_MS, NAME_PREFIX, ON_NODE, VOLUME, WITH_EXPORT,
 };
 use api_types::volumes::{
-    ArchivePart, ArchiveStarted, ArchiveWritten, ImportRequest, MoveRequest, MoveStarted,
-    VolumeAnswer, VolumeInfo, VolumeRequest, VolumesAnswer,
+    ArchivePart, ArchiveStarted, ArchiveWritten, ConvertVolumeRequest, ImportRequest, MoveRequest,
+    MoveStarted, PromoteVolumeRequest, VolumeAnswer, VolumeInfo, VolumeRequest, VolumesAnswer,
 };
 use base::error::{Code, Error};
 use base::types::TaskId;
@@ -91,6 +92,32 @@ pub(crate) async fn start_move(call: ApiRequest, body: MoveRequest) -> Result<Mo
     Ok(MoveStarted {
         volumes: Vec::from_iter(cluster.fleet.joined_volumes(&name)),
     })
+}
+
+pub(crate) async fn convert(
+    call: ApiRequest,
+    body: ConvertVolumeRequest,
+) -> Result<WriteHeader, Error> {
+    let name = call.required(&VOLUME);
+    call.commit(Command::VolumeConvert {
+        name,
+        replicated: body.replicated,
+        size_bytes: body.size_bytes,
+    })
+    .await
+}
+
+pub(crate) async fn promote(
+    call: ApiRequest,
+    body: PromoteVolumeRequest,
+) -> Result<WriteHeader, Error> {
+    if !body.lose_writes {
+        return Err(invalid(
+            "the last replica may lack acknowledged writes: accept that with `lose_writes`",
+        ));
+    }
+    let (name, worker) = (call.required(&VOLUME), body.node);
+    call.commit(Command::VolumePromote { name, worker }).await
 }
 
 pub(crate) async fn start_export(call: ApiRequest) -> Result<ArchiveStarted, Error> {

@@ -10,7 +10,7 @@ use compose::{anonymous_volume, is_mounted};
 use futures::{StreamExt, stream};
 use rt::Images;
 use service::Spec;
-use service::spec::Mount;
+use service::spec::{Mount, REPLICATE_LABEL};
 use std::collections::BTreeMap;
 use worker::container::is_tag;
 
@@ -67,6 +67,7 @@ fn add_to(spec: &mut Spec, current: &Spec, targets: Result<Vec<String>, String>)
         **old
             == Mount {
                 size_bytes: old.size_bytes,
+                replicated: old.replicated,
                 ..anonymous_volume(&name, &old.target)
             }
     };
@@ -88,13 +89,19 @@ fn add_to(spec: &mut Spec, current: &Spec, targets: Result<Vec<String>, String>)
             .filter(is_added)
             .find(|old| old.target == target);
         let size_bytes = old.map_or(spec.container.storage_bytes, |old| old.size_bytes);
-        let mount = Mount {
+        let mut mount = Mount {
             size_bytes,
             ..anonymous_volume(&name, &target)
         };
-        if !current.volumes.contains(&mount) {
+        mount.replicated = spec.labels.contains_key(REPLICATE_LABEL) && spec.can_replicate(&mount);
+        if old.is_none() {
+            let what = if mount.replicated {
+                "a replicated volume"
+            } else {
+                "a volume, stays on its worker"
+            };
             text += &format!(
-                "note: {name}: its image has the VOLUME {target}, so each replica gets a volume, stays on its worker, and is updated stop-first; if these files are not needed, mount a tmpfs there\n"
+                "note: {name}: its image has the VOLUME {target}, so each replica gets {what}, and is updated stop-first; if these files are not needed, mount a tmpfs there\n"
             );
             if size_bytes > 0 {
                 text += &format!(
@@ -110,6 +117,18 @@ fn add_to(spec: &mut Spec, current: &Spec, targets: Result<Vec<String>, String>)
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_volume_of_an_image_is_replicated_with_its_stack() {
+        let mut file = Spec::new("shop-db", &[]);
+        file.labels
+            .insert(REPLICATE_LABEL.to_owned(), "true".to_owned());
+        let mut first = file.clone();
+        add_to(&mut first, &file, Ok(vec!["/data".to_owned()]));
+        assert!(first.volumes[0].replicated);
+        add_to(&mut file, &first, Err("it is down".to_owned()));
+        assert_eq!(file, first);
+    }
 
     #[test]
     fn a_service_keeps_the_volumes_of_its_image_while_the_registry_is_down() {

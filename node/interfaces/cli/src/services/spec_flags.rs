@@ -75,7 +75,7 @@ pub struct SpecFlags {
     pub failover_delay: Option<u64>,
     /// Mount a volume for one task at a time or, with :shared, for all tasks of its worker. Without
     /// an image, the task finds it at the path in SEAWORTHY_VOLUME_NAME instead. Other options:
-    /// ro, and per-replica for a volume NAME-SLOT for each replica
+    /// ro, replicated, and per-replica for a volume NAME-SLOT for each replica
     #[arg(long, value_name = "NAME:TARGET[:OPTION,...]", value_parser = mount, help_heading = PLACEMENT_HEADING)]
     pub volume: Vec<service::spec::Mount>,
     /// Provide a secret to the tasks as a file [default name: the name of the secret]
@@ -393,13 +393,13 @@ fn port(text: &str) -> Result<Port, String> {
 /// Parses `NAME:TARGET` or `NAME:TARGET:OPTION,...`.
 fn mount(text: &str) -> Result<service::spec::Mount, String> {
     let parts: Vec<&str> = text.split(':').collect();
-    let is_option = |word| matches!(word, "shared" | "ro" | "per-replica");
+    let is_option = |word| matches!(word, "shared" | "ro" | "per-replica" | "replicated");
     let (volume, target, options) = match parts[..] {
         [volume, target] => (volume, target, ""),
         [volume, target, options] if options.split(',').all(is_option) => (volume, target, options),
         _ => {
             return Err(format!(
-                "\"{text}\" is not NAME:TARGET or NAME:TARGET:shared; other options are ro and per-replica"
+                "\"{text}\" is not NAME:TARGET or NAME:TARGET:shared; other options are ro, per-replica and replicated"
             ));
         }
     };
@@ -413,6 +413,7 @@ fn mount(text: &str) -> Result<service::spec::Mount, String> {
         shared: has("shared"),
         read_only: has("ro"),
         per_replica: has("per-replica"),
+        replicated: has("replicated"),
         ..Default::default()
     })
 }

@@ -11,7 +11,9 @@ use crate::services::{
 };
 use crate::stacks::args::ApplyStack;
 use crate::stacks::build::StackImages;
-use crate::stacks::{remove_service, secrets as stack_secrets, services_with_prefix, unchanged};
+use crate::stacks::{
+    remove_service, replication, secrets as stack_secrets, services_with_prefix, unchanged,
+};
 use crate::{Context, Error, Exit, Output};
 use api_types::Call;
 use api_types::changes::{Change, ChangesRequest};
@@ -177,6 +179,16 @@ impl Run<'_> {
         self.check_origin()?;
         self.check_volumes(specs).await?;
         self.check_external(specs).await?;
+        let flag = self.options.replicate_volumes;
+        if flag.unwrap_or(replication::was_chosen(
+            &self.stack,
+            &self.existing,
+            &self.surplus,
+        )) {
+            // The volumes of images follow the label that this sets.
+            self.stack.replicate_volumes(specs);
+            replication::warn_about_exceptions(&self.stack, specs, self.context);
+        }
         let images = StackImages {
             options: self.options,
             stack: &self.stack,
@@ -193,6 +205,7 @@ impl Run<'_> {
         let secrets = stack_secrets::resolve(&self.stack, specs, self.remote).await?;
         let steps = self.plan(specs).await?;
         self.check(&secrets, &steps).await?;
+        Box::pin(self.convert_volumes(specs)).await?;
         for secret in secrets {
             if !self.options.dry_run {
                 self.remote
@@ -212,6 +225,19 @@ impl Run<'_> {
             for name in stack_secrets::remove_unused(&self.stack.name, self.remote).await? {
                 self.report("secret", &name, "removed", "");
             }
+        }
+        Ok(())
+    }
+
+    async fn convert_volumes(&mut self, specs: &[Spec]) -> Result<(), Error> {
+        let flag = self.options.replicate_volumes;
+        let conversions = replication::plan(&self.stack, specs, flag, self.remote).await?;
+        if !self.options.dry_run && !conversions.is_empty() {
+            replication::convert(&conversions, self.remote, self.context).await?;
+            self.deadline = self.remote.clock.now().plus(self.options.wait_timeout);
+        }
+        for conversion in conversions {
+            self.report("volume", &conversion.volume, conversion.action(), "");
         }
         Ok(())
     }

@@ -33,6 +33,10 @@ pub struct ApplyStack {
     /// Also build the services that have both `build` and `image`
     #[arg(long)]
     pub build: bool,
+    /// Keep each volume on three machines, so that its tasks fail over (experimental). The stack
+    /// remembers it; =false makes the volumes local again
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    pub replicate_volumes: Option<bool>,
     /// Ignore unsupported keys and report them
     #[arg(long)]
     pub ignore_unsupported: bool,

@@ -3,6 +3,7 @@
 pub(crate) mod apply;
 pub mod args;
 mod build;
+mod replication;
 mod secrets;
 
 use crate::services::{logs, of, task_table, visible_tasks, wait_until_removed};

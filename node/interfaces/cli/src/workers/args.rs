@@ -111,6 +111,9 @@ pub enum Volume {
         /// Stack that owns the volume [default: the first one that mounts it]
         #[arg(long, value_name = "STACK")]
         stack: Option<String>,
+        /// Keep replicas on three workers (experimental)
+        #[arg(long)]
+        replicated: bool,
     },
     /// List volumes
     #[command(visible_alias = "list")]
@@ -154,7 +157,7 @@ pub enum Volume {
         #[arg(long, short)]
         detach: bool,
     },
-    /// Set the size limit of a volume; its tasks stop while its files are copied
+    /// Set the size of a volume; the tasks of a local one stop while its files are copied
     Resize {
         /// The volume
         name: String,
@@ -162,7 +165,36 @@ pub enum Volume {
         #[arg(value_parser = service::units::bytes)]
         size: u64,
     },
-    /// Give a move or an import up; the volume stays as it was
+    /// Make a volume replicated or local; its tasks stop while its files are copied
+    #[command(
+        after_help = "The original stays until the copy is verified. For a stack, use `apply --replicate-volumes`."
+    )]
+    Convert {
+        /// The volume
+        name: String,
+        /// What it becomes
+        #[arg(value_parser = ["replicated", "local"])]
+        kind: String,
+        /// Its size [default: what its services ask for, or else 100GiB if it is replicated]
+        #[arg(long, value_name = "SIZE", value_parser = service::units::bytes)]
+        size: Option<u64>,
+    },
+    /// Continue a replicated volume from its last replica
+    #[command(after_help = "\
+Only for a volume that `volume ls` shows as lost. If another machine with a replica can be started,
+do that instead: nothing is lost then. Otherwise make sure that the others stay off, and remove them
+with `node rm --force`.")]
+    Promote {
+        /// The volume
+        name: String,
+        /// Worker with the replica to keep, if several are left
+        #[arg(long, value_name = "NODE")]
+        node: Option<String>,
+        /// Accept that the replica may lack acknowledged writes
+        #[arg(long, required = true)]
+        lose_writes: bool,
+    },
+    /// Give a move, a conversion or an import up; the volume stays as it was
     Cancel {
         /// The volume
         name: String,

@@ -4,10 +4,14 @@ use crate::workers::args::Volume;
 use crate::{CommandOutput, Context, Error, Exit, Output, table};
 use api_types::Call;
 use api_types::operations::{
-    CancelTransfer, CreateVolume, ListVolumes, MoveVolume, RemoveVolume, ShowVolume,
+    CancelTransfer, ConvertVolume, CreateVolume, ListVolumes, MoveVolume, PromoteVolume,
+    RemoveVolume, ShowVolume,
 };
 use api_types::params::{ARCHIVE, VOLUME};
-use api_types::volumes::{ImportRequest, MoveRequest, VolumeInfo, VolumeRequest};
+use api_types::volumes::{
+    ConvertVolumeRequest, ImportRequest, MoveRequest, PromoteVolumeRequest, VolumeInfo,
+    VolumeReplication, VolumeRequest,
+};
 use client::remote::Remote;
 use operator::volumes::{Export, ExportMethod, Import, of, wait_for_transfer};
 use serde_json::json;
@@ -33,19 +37,60 @@ pub async fn run(
             if answer.volume.size_bytes > 0 {
                 text += &format!("size limit: {}\n", table::size(answer.volume.size_bytes));
             }
+            if let Some(replication) = &answer.volume.replication {
+                text += &replica_details(replication);
+            }
             if let Some(why) = answer.volume.failure {
                 text += &format!(
-                    "the last move or import has failed: {}\n",
+                    "the last move, conversion or import has failed: {}\n",
                     crate::printable(&why)
                 );
             }
             CommandOutput::new(json, text)
         }
-        Volume::Create { name, node, stack } => {
+        Volume::Create {
+            name,
+            node,
+            stack,
+            replicated,
+        } => {
             let text = format!("volume {name} created\n");
-            let call = Call::<CreateVolume>::new().body(&VolumeRequest { name, node, stack });
-            let json = remote.send(call).await?;
+            let request = VolumeRequest { name, node, stack };
+            let json = remote
+                .send(Call::<CreateVolume>::new().body(&request))
+                .await?;
+            if replicated {
+                replicate_new(&request.name, remote).await?;
+            }
             CommandOutput::new(json, text)
+        }
+        Volume::Convert { name, kind, size } => {
+            let request = ConvertVolumeRequest {
+                replicated: kind == "replicated",
+                size_bytes: size,
+            };
+            remote
+                .send(of::<ConvertVolume>(&name).body(&request))
+                .await?;
+            context.err(&copy_note(&name));
+            let volume = wait_for_transfer(remote, &name).await?;
+            CommandOutput::new(json!(volume), format!("volume {name} is {kind}\n"))
+        }
+        Volume::Promote {
+            name,
+            node,
+            lose_writes,
+        } => {
+            let request = PromoteVolumeRequest { node, lose_writes };
+            let json = remote
+                .send(of::<PromoteVolume>(&name).body(&request))
+                .await?;
+            CommandOutput::new(
+                json,
+                format!(
+                    "volume {name} continues from one replica; check its data, and add machines for new replicas\n"
+                ),
+            )
         }
         Volume::Export { name, max_pause } => {
             return export(&name, max_pause, remote, context).await;
@@ -103,6 +148,27 @@ pub async fn run(
         }
     };
     context.print(output, &answer)
+}
+
+/// After a refusal, no local volume must be left under the name.
+async fn replicate_new(name: &str, remote: &Remote) -> Result<(), Error> {
+    let request = ConvertVolumeRequest {
+        replicated: true,
+        size_bytes: None,
+    };
+    let Err(error) = remote.send(of::<ConvertVolume>(name).body(&request)).await else {
+        return Ok(());
+    };
+    if remote.send(of::<RemoveVolume>(name)).await.is_err() {
+        let hint =
+            format!("it exists, but may be local; run: seaworthy volume convert {name} replicated");
+        return Err(error.hint(hint).into());
+    }
+    Err(error.into())
+}
+
+fn copy_note(name: &str) -> String {
+    format!("the cluster copies the files; to give that up: seaworthy volume cancel {name}\n")
 }
 
 async fn export(
@@ -176,8 +242,12 @@ async fn copy(
     context: &Context,
 ) -> Result<CommandOutput, Error> {
     let (started, json) = remote.call(of::<MoveVolume>(name).body(&request)).await?;
-    let note =
-        format!("the cluster copies the files; to give that up: seaworthy volume cancel {name}\n");
+    let shown = remote.call(of::<ShowVolume>(name)).await;
+    let note = if shown.is_ok_and(|(answer, _)| answer.volume.replication.is_some()) {
+        format!("volume {name} is replicated, so its tasks wait for no copy of it\n")
+    } else {
+        copy_note(name)
+    };
     if detach {
         return Ok(CommandOutput::new(json, note));
     }
@@ -195,24 +265,55 @@ async fn copy(
 }
 
 fn listing(volumes: &[VolumeInfo]) -> String {
+    let mut heading = vec!["name", "node", "services", "tasks"];
+    let has_replicas = volumes.iter().any(|volume| volume.replication.is_some());
+    if has_replicas {
+        heading.extend(["status", "replicas"]);
+    }
     let rows = volumes.iter().map(|volume| {
         let mut node = volume.node.clone();
         let state = match &volume.transfer {
             Some(transfer) if transfer.import => Some(format!("importing on {}", transfer.node)),
+            Some(transfer) if transfer.conversion => Some("converting".to_owned()),
             Some(transfer) => Some(format!("moving to {}", transfer.node)),
-            None if volume.lost => Some("files lost".to_owned()),
+            None if volume.lost && volume.replication.is_none() => Some("files lost".to_owned()),
             None if volume.node_removed => Some("removed".to_owned()),
             None => volume.worker_path.as_deref().map(crate::printable),
         };
         if let Some(state) = state {
             *node.get_or_insert_default() += &format!(" ({state})");
         }
-        vec![
+        let mut row = vec![
             volume.name.clone(),
             table::or_dash(node),
             table::list(&volume.services),
             table::list(&volume.tasks),
+        ];
+        if let Some(replication) = &volume.replication {
+            row.extend([
+                replication.status.to_string(),
+                crate::printable(&replication.describe_replicas()),
+            ]);
+        } else if has_replicas {
+            row.extend(["local", "-"].map(str::to_owned));
+        }
+        row
+    });
+    table::table(&heading, rows)
+}
+
+fn replica_details(replication: &VolumeReplication) -> String {
+    let rows = replication.replicas.iter().map(|replica| {
+        vec![
+            replica.node.clone(),
+            crate::printable(&replica.describe_state()),
+            table::or_dash(replica.state.map(|_| table::size(replica.allocated_bytes))),
+            table::or_dash(replica.state.map(|_| replica.corrupt_blocks)),
         ]
     });
-    table::table(&["name", "node", "services", "tasks"], rows)
+    format!(
+        "used: {}\n\n{}",
+        table::or_dash(replication.used_bytes.map(table::size)),
+        table::table(&["replica", "state", "on disk", "corrupt blocks"], rows)
+    )
 }

@@ -92,6 +92,9 @@ impl Fleet {
         };
         let Some(to) = volume.worker.filter(|_| volume.copy.is_some()) else {
             (volume.is_replicated, volume.size_bytes) = (is_replicated, size_bytes);
+            let kind = if is_replicated { "replicated" } else { "local" };
+            let message = format!("volume {name} is {kind} now");
+            self.emit("volume.converted", EventSubject::default(), message, at);
             self.store_volume(Volume {
                 failure: None,
                 ..volume
