@@ -239,6 +239,12 @@ pub enum Checker {
     ScheduledBackups,
     /// Webhooks learn once of each long outage, and of its end.
     Webhooks,
+    /// Reads and images of a replicated volume fit its writes and flushes.
+    BlockHistory,
+    /// A flushed write is on two disks.
+    BlockDurability,
+    /// A volume's writer has no lease once its successor has attached.
+    VolumeLease,
     /// Exactly one machine ends up with the floating IP, which moves only for a reason.
     FloatingIp,
     /// A rollout stops no task before the image of its replacement is pulled.
@@ -349,6 +355,9 @@ impl Checker {
             Checker::Machines => "roles of machines",
             Checker::ScheduledBackups => "scheduled backups",
             Checker::Webhooks => "webhook notifications",
+            Checker::BlockHistory => "block histories",
+            Checker::BlockDurability => "flushes on two disks",
+            Checker::VolumeLease => "one lease per volume",
             Checker::FloatingIp => "one holder of the floating IP",
             Checker::Prepared => "prepared before the stop",
             Checker::ImageCopies => "copies of images",

@@ -51,6 +51,7 @@ impl Default for Workload {
             node_churn: false,
             what_if: false,
             proxy_alone: false,
+            volumes_alone: None,
             streams: false,
             callers: Vec::new(),
         }

@@ -18,6 +18,7 @@ mod step;
 mod streams;
 mod sweep;
 mod traffic;
+mod volumes;
 
 pub use auth::Auth;
 pub use checker::{Checker, Failure};
@@ -30,6 +31,7 @@ pub use step::{Action, Crash, CutDirection, CutShape, Remedy, Step, Target, Toke
 pub use streams::{Replica, Streams, Topic};
 pub use sweep::{Cost, Costs, Sweep};
 pub use traffic::{Caller, Entrance, RequestFault};
+pub use volumes::{VolumeFault, VolumesAlone};
 
 use defaults::{client_timeout, half, is_nothing, is_yes, one, yes, zero};
 use serde::{Deserialize, Serialize};
@@ -302,6 +304,9 @@ pub struct Workload {
     /// In place of a cluster, one proxy gets generated tables and calls.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub proxy_alone: bool,
+    /// In place of a cluster, storage processes get generated placements, writers and faults.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volumes_alone: Option<VolumesAlone>,
     /// Whether Kafka clients write and read topics in every run. Other scenarios without workers
     /// have them in a share of the runs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -309,6 +314,13 @@ pub struct Workload {
     /// Users who call services through the proxies of the workers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub callers: Vec<Caller>,
+}
+
+impl Workload {
+    /// Whether one component runs without a cluster.
+    pub fn is_standalone(&self) -> bool {
+        self.proxy_alone || self.volumes_alone.is_some()
+    }
 }
 
 /// The share of seeds (0 to 1) that have each generated workload.
@@ -459,8 +471,11 @@ impl Scenario {
         if self.workload.what_if && !(is_bare && has_nodes) {
             return Err("what_if needs workers and streams, and draws its own steps and services");
         }
-        if self.workload.proxy_alone && !is_bare {
-            return Err("proxy_alone draws its own steps and services");
+        if self.workload.is_standalone() && !is_bare {
+            return Err("proxy_alone and volumes_alone draw their own steps and services");
+        }
+        if let Some(volumes) = &self.workload.volumes_alone {
+            volumes.check()?;
         }
         if !self.has_operator_script() {
             return Ok(());
@@ -532,8 +547,8 @@ impl Scenario {
                 "cluster.machines means 3 managers with authentication: remove nodes and auth",
             ),
             (
-                has_machines && (self.workload.proxy_alone || !self.procedure.is_empty()),
-                "procedures and proxy_alone do not run on whole machines: remove cluster.machines",
+                has_machines && (self.workload.is_standalone() || !self.procedure.is_empty()),
+                "procedures, proxy_alone and volumes_alone do not run on whole machines: remove cluster.machines",
             ),
         ];
         match conflicts.iter().find(|(exists, _)| *exists) {

@@ -175,6 +175,7 @@ const FILES: &[(&str, &str)] = files![
     "short-what-if",
     "short-callers",
     "short-proxy",
+    "short-volumes",
     "short-streams",
     "short-backups",
     "short-standby",
@@ -280,7 +281,7 @@ mod tests {
     fn every_scenario_is_complete() {
         for scenario in super::all() {
             assert!(
-                !scenario.expect.is_empty() || scenario.workload.proxy_alone,
+                !scenario.expect.is_empty() || scenario.workload.is_standalone(),
                 "{} has no expectations",
                 scenario.name
             );

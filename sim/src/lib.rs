@@ -10,6 +10,7 @@
 //! - `keys`, `streams`, `stacks`, `api`, `recovery`: the workloads. `workers` and `traffic` are the
 //!   tasks and proxies under them, and `access` has the credentials.
 //! - `machines`: the workload that adds, changes and replaces machines.
+//! - `volumes`: storage processes and devices without a cluster.
 //! - `procedure`: backups, restores, restarts and upgrades. `sites`: failovers between clusters.
 //! - `trace` records a run, and `oracle` checks the nodes against their disks and each other.
 //! - `planted`: bugs that the checkers must find. `rehearse`: a user's own cluster in an outage.
@@ -37,6 +38,7 @@ mod stacks;
 pub mod streams;
 pub mod trace;
 pub mod traffic;
+mod volumes;
 pub mod workers;
 
 pub use env::clock::SimClock;

@@ -68,6 +68,7 @@ pub struct Mark {
 }
 
 /// Positions in the writes of one writer.
+#[derive(Clone)]
 struct Progress {
     begun: usize,
     completed: usize,
@@ -80,7 +81,7 @@ struct Progress {
 type Contents = Option<Stamp>;
 
 /// The history of one volume, which begins with zeros.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct History {
     volume: usize,
     writers: Vec<Progress>,
@@ -171,6 +172,21 @@ impl History {
             self.read_block(mark, block, found)?;
         }
         Ok(())
+    }
+
+    /// Judges the parts of a copy that was begun after the flush `mark`, and finished before the
+    /// next attach. It must be an image that a successor could find.
+    pub fn copied<'a>(
+        &self,
+        mark: Mark,
+        mut parts: impl Iterator<Item = (u64, &'a [u8])>,
+    ) -> Result<(), String> {
+        let mut fork = self.clone();
+        fork.writers[mark.writer].kept_min = mark.completed;
+        let reader = fork.attached();
+        parts
+            .try_for_each(|(first_block, data)| fork.read(fork.begin(reader), first_block, data))
+            .map_err(|text| format!("in a copy, {text}"))
     }
 
     fn read_block(&mut self, mark: Mark, block: u64, found: Contents) -> Result<(), String> {

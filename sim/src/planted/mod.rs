@@ -31,6 +31,7 @@ mod probes;
 mod procedure_bugs;
 mod site_bugs;
 mod traffic_bugs;
+mod volume_bugs;
 mod what_if_bugs;
 mod worker_bugs;
 
@@ -44,6 +45,7 @@ use worker_bugs::WORKER_BUGS;
 pub use executor::SharedExecutor;
 pub use injector::BugInjector;
 pub(crate) use machine_bugs::MachineBug;
+pub(crate) use volume_bugs::VolumeBug;
 
 use scenarios::{Checker, Expectation};
 use serde::{Deserialize, Serialize};
@@ -90,6 +92,8 @@ enum Injection {
     WhatIf(crate::workers::what_if::WhatIfBug),
     /// A machine's host, disk or image store, or a service outside, makes a mistake.
     Machine(MachineBug),
+    /// The user of a volume's device skips calls, or ignores its lease.
+    Volume(VolumeBug),
     /// Syncs of a worker's state file succeed, but do nothing.
     UnsyncedWorkerFile,
     /// The same for the files of a volume that has moved.
@@ -162,6 +166,7 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
         .chain(&site_bugs::SITE_BUGS)
         .chain(&procedure_bugs::PROCEDURE_BUGS)
         .chain(&what_if_bugs::WHAT_IF_BUGS)
+        .chain(&volume_bugs::VOLUME_BUGS)
         .chain(&KAFKA_BUGS)
         .chain(&partition_bugs::PARTITION_BUGS)
         .chain(machine_bugs::MACHINE_BUGS)

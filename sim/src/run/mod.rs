@@ -116,8 +116,12 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
         world.objects.hide_damage();
     }
     let mut report = Report::of(&plan);
-    if scenario.workload.proxy_alone {
-        crate::traffic::alone::simulate(&world, &recorder, &mut report).await;
+    if scenario.workload.is_standalone() {
+        if let Some(volumes) = &scenario.workload.volumes_alone {
+            crate::volumes::simulate(&plan, volumes, &world, &recorder, &mut report).await;
+        } else {
+            crate::traffic::alone::simulate(&world, &recorder, &mut report).await;
+        }
         world.network.shutdown();
         finish_report(&mut report, &recorder);
         return report;

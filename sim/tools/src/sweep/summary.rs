@@ -98,8 +98,8 @@ impl Summary {
     /// were divided by cost.
     pub fn mix_problems(&self, stored: &Costs) -> Vec<String> {
         let all = self.totals(|_| true);
-        // The many cheap faults of a lone proxy would hide clusters that have none.
-        let short = self.totals(|part| part.short && !part.workload.proxy_alone);
+        // The many cheap faults of a lone component would hide clusters that have none.
+        let short = self.totals(|part| part.short && !part.workload.is_standalone());
         let mut problems = Vec::new();
         if all.runs < MIX_RUNS_MIN {
             return problems;

@@ -1,0 +1,286 @@
+//! Production storage processes and devices, without managers and workers. That makes runs cheap,
+//! and allows faults at a rate at which no scheduler would keep a task running.
+//!
+//! Reading order: `machine`, a storage process; `placement`, which stands in for the managers;
+//! `writer`, the workload; `faults`; `check`, the rules besides [`workloads::blocks`].
+
+mod check;
+mod faults;
+mod machine;
+mod placement;
+mod writer;
+
+use crate::env::world::SimWorld;
+use crate::run::plan::Plan;
+use crate::run::report::Report;
+use crate::trace::{Level, Recorder};
+use base::sync::lock;
+use base::types::GroupId;
+use check::Checks;
+use faults::Faults;
+use futures::future::{Either, select};
+use machine::Machine;
+use madsim::time::sleep;
+use placement::Placement;
+use rand::Rng;
+use scenarios::{Failure, VolumesAlone, failure};
+use simdisk::CrashMode;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use workloads::blocks::BLOCK_BYTES;
+use workloads::salt::Salted;
+use workloads::sampling::whole_number;
+use writer::Writer;
+
+const TICK: Duration = Duration::from_millis(50);
+const BLOCK: u64 = BLOCK_BYTES as u64;
+const REGION_BLOCKS: u64 = 8;
+const EXTENT_BLOCKS: u64 = 512;
+
+/// What the tasks of a run share. Machines and volumes are known by their numbers, from zero.
+struct Shared {
+    plan: Plan,
+    settings: VolumesAlone,
+    world: SimWorld,
+    recorder: Recorder,
+    /// The first block of each region.
+    regions: Vec<u64>,
+    size_bytes: u64,
+    placement: Mutex<Placement>,
+    checks: Mutex<Checks>,
+}
+
+fn host_name(machine: usize) -> String {
+    format!("s{}", machine + 1)
+}
+
+fn group_id(volume: usize) -> GroupId {
+    GroupId(volume as u64 + 1)
+}
+
+struct Run {
+    shared: Arc<Shared>,
+    rng: Salted,
+    machines: Vec<Machine>,
+    volumes: usize,
+    writers: Vec<Writer>,
+    /// Whether a volume without a writer gets one.
+    has_load: bool,
+}
+
+pub(crate) async fn simulate(
+    plan: &Plan,
+    settings: &VolumesAlone,
+    world: &SimWorld,
+    recorder: &Recorder,
+    report: &mut Report,
+) {
+    let mut rng = world.stream("volumes alone");
+    let machines = whole_number(&settings.machines, &mut rng) as usize;
+    let volumes = whole_number(&settings.volumes, &mut rng) as usize;
+    let regions = u64::from(whole_number(&settings.regions, &mut rng));
+    let size_bytes = (regions + 1) * EXTENT_BLOCKS * BLOCK;
+    let shared = Arc::new(Shared {
+        plan: plan.clone(),
+        settings: settings.clone(),
+        world: world.clone(),
+        recorder: recorder.clone(),
+        regions: (1..=regions)
+            .map(|region| region * EXTENT_BLOCKS - REGION_BLOCKS / 2)
+            .collect(),
+        size_bytes,
+        placement: Mutex::new(Placement::new(volumes, size_bytes)),
+        checks: Mutex::new(Checks::new(machines, volumes)),
+    });
+    let mut run = Run {
+        machines: (0..machines)
+            .map(|number| Machine::new(&shared, number, &mut rng))
+            .collect(),
+        shared,
+        rng,
+        volumes,
+        writers: Vec::new(),
+        has_load: true,
+    };
+    if let Err(failure) = run.run().await {
+        recorder.fail(failure);
+    }
+    for machine in 0..machines {
+        run.cut_power(machine);
+    }
+    sleep(TICK).await;
+    let checks = lock(&run.shared.checks);
+    (report.operations, report.acknowledged) = (checks.operations, checks.flushes);
+}
+
+impl Run {
+    async fn run(&mut self) -> Result<(), Failure> {
+        let shared = Arc::clone(&self.shared);
+        let mut faults = Faults::new(self);
+        while shared.recorder.now() < shared.plan.duration {
+            self.tick().await;
+            faults.tick(self);
+        }
+        faults.end(self);
+        if shared
+            .recorder
+            .read(|recorded| !recorded.failures.is_empty())
+        {
+            return Ok(());
+        }
+        self.until_healthy().await?;
+        self.has_load = false;
+        self.writers.retain(Writer::is_current);
+        self.writers.iter().for_each(Writer::stop);
+        self.until("writers detach", |run| run.writers.is_empty())
+            .await?;
+        let mut images = Vec::new();
+        for volume in 0..self.volumes {
+            images.push(self.check_replicas(volume).await?);
+        }
+        if self.volumes == 1 && self.rng.random_bool(shared.settings.promotions) {
+            self.promote().await?;
+        }
+        // A repair is not synced, so a power loss may bring corruption back.
+        let intact = (0..self.machines.len()).filter(|machine| Some(*machine) != faults.corrupt);
+        let intact = Vec::from_iter(intact);
+        intact.iter().for_each(|machine| self.cut_power(*machine));
+        sleep(TICK).await;
+        for (volume, image) in images.iter().enumerate() {
+            let holders = lock(&shared.placement).machines_of(volume);
+            for machine in holders
+                .into_iter()
+                .filter(|machine| intact.contains(machine))
+            {
+                check::recovered_image(&shared, machine, volume, image)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Does the work of supervisors and managers.
+    async fn tick(&mut self) {
+        sleep(TICK).await;
+        for machine in 0..self.machines.len() {
+            if self.machines[machine].has_lost_power() {
+                self.cut_power(machine);
+            } else {
+                self.machines[machine].supervise();
+            }
+        }
+        lock(&self.shared.placement).add_replicas(&mut self.rng);
+        self.writers.retain(Writer::is_running);
+        for volume in 0..self.volumes {
+            if self.has_load && self.writer_of(volume).is_none() {
+                self.fail_over(volume);
+            }
+        }
+    }
+
+    fn writer_of(&self, volume: usize) -> Option<usize> {
+        let is_meant = |writer: &Writer| writer.volume == volume && writer.is_current();
+        self.writers.iter().position(is_meant)
+    }
+
+    /// A random machine that has power, and a replica of the volume.
+    fn machine_for(&mut self, volume: usize) -> Option<usize> {
+        let mut holders = lock(&self.shared.placement).machines_of(volume);
+        holders.retain(|machine| self.machines[*machine].has_power);
+        one_of(&holders, &mut self.rng)
+    }
+
+    /// Starts a writer of the next generation.
+    fn fail_over(&mut self, volume: usize) {
+        if let Some(machine) = self.machine_for(volume) {
+            let generation = lock(&self.shared.checks).next_generation(volume);
+            self.writers
+                .push(Writer::start(&self.shared, machine, volume, generation));
+        }
+    }
+
+    fn cut_power(&mut self, machine: usize) {
+        self.writers.retain(|writer| writer.machine != machine);
+        let mode = CrashMode::ALL[self.rng.random_range(0..CrashMode::ALL.len())];
+        self.machines[machine].cut_power(mode);
+    }
+
+    fn wipe(&mut self, machine: usize) {
+        self.cut_power(machine);
+        let name = host_name(machine);
+        self.shared
+            .recorder
+            .log(&name, Level::Story, "gets an EMPTY disk");
+        simdisk::disk(&name).wipe();
+        lock(&self.shared.placement).lose(machine);
+    }
+
+    async fn until(&mut self, what: &str, holds: impl Fn(&Run) -> bool) -> Result<(), Failure> {
+        let limit = Duration::from_secs(self.shared.settings.recovery_s);
+        let end = self.shared.recorder.now() + limit;
+        while !holds(self) {
+            if self.shared.recorder.now() >= end {
+                let placement = format!("{:?}", *lock(&self.shared.placement));
+                return Err(failure!(
+                    "volumes_stuck: not within {limit:?}: {what}\n{placement}"
+                ));
+            }
+            self.tick().await;
+        }
+        Ok(())
+    }
+
+    async fn until_healthy(&mut self) -> Result<(), Failure> {
+        let is_healthy = |run: &Run| lock(&run.shared.placement).is_healthy();
+        self.until("three current replicas", is_healthy).await
+    }
+
+    /// Reads the volume through a new device, and waits until each replica's file has that image.
+    async fn check_replicas(&mut self, volume: usize) -> Result<Vec<u8>, Failure> {
+        let shared = Arc::clone(&self.shared);
+        let machine = self.machine_for(volume).ok_or("no replica is left")?;
+        let image = {
+            let reading = pin!(writer::read_volume(&shared, machine, volume));
+            let waiting = pin!(self.until("the last read", |_| false));
+            match select(reading, waiting).await {
+                Either::Left((image, _)) => image?,
+                Either::Right((timeout, _)) => return timeout.map(|()| Vec::new()),
+            }
+        };
+        let holders = lock(&shared.placement).machines_of(volume);
+        let generation = lock(&shared.checks).volumes[volume].generation;
+        self.until("all replicas apply the last attach", |_| {
+            lock(&shared.placement).find(volume, |replica| replica.generation == generation)
+                == holders
+        })
+        .await?;
+        for holder in holders {
+            let what = format!("the file on {} has all blocks", host_name(holder));
+            self.until(&what, |_| check::has_image(&shared, holder, volume, &image))
+                .await?;
+        }
+        self.until_healthy().await?;
+        Ok(image)
+    }
+
+    /// Destroys two replicas of the only volume. The third has everything, so nothing may be lost.
+    async fn promote(&mut self) -> Result<(), Failure> {
+        let last = self.machine_for(0).ok_or("no replica is left")?;
+        let holders = lock(&self.shared.placement).machines_of(0);
+        for machine in holders.into_iter().filter(|machine| *machine != last) {
+            self.wipe(machine);
+        }
+        // The last replica may lack the final detach.
+        lock(&self.shared.checks).forget_entries();
+        lock(&self.shared.placement).promote(0);
+        self.until_healthy().await?;
+        self.shared
+            .recorder
+            .sometimes("a volume's last replica was promoted");
+        self.check_replicas(0).await.map(drop)
+    }
+}
+
+fn one_of<T: Copy>(choices: &[T], rng: &mut Salted) -> Option<T> {
+    (!choices.is_empty()).then(|| choices[rng.random_range(0..choices.len())])
+}
