@@ -1,6 +1,6 @@
 //! The messages between a device and the storage process of its machine.
 //!
-//! A frame is a length of four bytes, big-endian, and a [`Request`] or a [`Response`]. Commands are
+//! A frame is a length of four bytes, big-endian, and a [`Request`] or a [`Response`]. Writes are
 //! proposed in the order of their frames; responses come in any order. A device outlives upgrades
 //! of the storage process, so fields may be added but never changed.
 

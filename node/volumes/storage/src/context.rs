@@ -1,5 +1,6 @@
 //! What the tasks of a storage process share.
 
+use crate::devices::Devices;
 use base::knobs::Knobs;
 use base::sync::lock;
 use base::types::{GroupId, Incarnation, Index, NodeId, Term};
@@ -26,6 +27,7 @@ pub(crate) struct Context {
     pub dir: PathBuf,
     pub groups: Groups,
     pub transport: Transport,
+    pub devices: Devices,
     /// For the reads of devices and peers.
     pub read_thread: IoThread,
     /// For resyncs, the scrub and copies of images.
@@ -111,6 +113,7 @@ impl Context {
             roles: groups.subscribe_roles(),
             groups,
             transport: shared.transport.clone(),
+            devices: Devices::default(),
             read_thread: shared.env.io_threads.open("volume reads"),
             copy_thread: shared.env.io_threads.open("volume copies"),
             scrub_turn: tokio::sync::Mutex::default(),
