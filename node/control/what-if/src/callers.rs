@@ -109,6 +109,11 @@ impl<'a> Callers<'a> {
                     lost.extend(
                         services().filter(|service| service.current.spec.builtin.is_some()),
                     );
+                } else if let Some(name) = risk.name.strip_prefix("volume/") {
+                    lost.extend(services().filter(|service| {
+                        let spec = &service.current.spec;
+                        spec.uses_volume(name, spec.replicas)
+                    }));
                 } else if let Some(name) = risk.name.strip_prefix("service/") {
                     lost.extend(self.view.services.named(name).filter(|service| {
                         is_split(service) && !service.current.spec.volumes.is_empty()

@@ -6,7 +6,7 @@
 //! Reading order: [`Input`], here; `machines`, which nodes fail together; [`forecast`], the
 //! scheduler with ideal workers; [`predict()`], the answer to one question, with `majorities` and
 //! `callers`; [`risks()`], the list, with `service_risks` and `majority_risks`, which verify the
-//! remedies of the crate `advice`; `floating_ips`, for both.
+//! remedies of the crate `advice`; `floating_ips` and `replicated_volumes`, for both.
 //!
 //! Not here: how long a task needs. The simulator measures that. `docs/operate/what-if.md` has
 //! the assumptions, and the scenario `short-what-if` compares predictions with what follows.
@@ -18,6 +18,7 @@ mod machines;
 mod majorities;
 mod majority_risks;
 mod predict;
+mod replicated_volumes;
 mod risks;
 mod service_risks;
 #[cfg(test)]

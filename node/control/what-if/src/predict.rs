@@ -3,7 +3,7 @@
 use crate::callers::{Callers, is_split};
 use crate::forecast::{Forecast, HORIZON_MS, Work, is_job, is_out, pending, running, serves};
 use crate::machines::{Machines, Selection};
-use crate::{Input, floating_ips, majorities, words};
+use crate::{Input, floating_ips, majorities, replicated_volumes, words};
 use api_types::what_if::{
     ServiceEffect, ServiceOutage, TaskEffect, VolumeEffect, WhatIfAnswer, WhatIfRequest,
 };
@@ -83,7 +83,7 @@ impl<'a> Faults<'a> {
         self.down.managers.contains(&manager) || !input.is_up(manager)
     }
 
-    fn hits(&self, worker: WorkerId) -> bool {
+    pub(crate) fn hits(&self, worker: WorkerId) -> bool {
         self.down.workers.contains(&worker) || self.drained.workers.contains(&worker)
     }
 
@@ -131,18 +131,22 @@ impl<'a> Faults<'a> {
         if has_managers {
             after.change_workers(&self.down.workers, |worker| worker.status = Status::Down);
             is_complete &= after.settle(HORIZON_MS, &mut Work::default());
-        } else {
-            let ends = |task: &&Task| {
-                task.needs_lease
-                    || task
-                        .worker
-                        .is_some_and(|id| self.down.workers.contains(&id))
-            };
-            for task in Vec::from_iter(after.view.tasks.values().filter(ends).map(|task| task.id)) {
-                after.view.apply(&Change::MarkLost { task }, input.now_ms);
-            }
+        }
+        let ends = |task: &&Task| {
+            let is_down = task
+                .worker
+                .is_some_and(|id| self.down.workers.contains(&id));
+            !has_managers && (task.needs_lease || is_down)
+                || task.is_available() && self.stalls(input, task)
+        };
+        for task in Vec::from_iter(after.view.tasks.values().filter(ends).map(|task| task.id)) {
+            after.view.apply(&Change::MarkLost { task }, input.now_ms);
         }
         (after, is_complete)
+    }
+
+    fn stalls(&self, input: &Input, task: &Task) -> bool {
+        replicated_volumes::is_stalled(&input.state.fleet.view, task, &self.down.workers)
     }
 }
 
@@ -165,7 +169,9 @@ fn add_services(answer: &mut WhatIfAnswer, input: &Input, faults: &Faults<'_>, a
             out_already.push(&spec.name);
         }
         let hit = live().filter_map(|task| {
-            let is_hit = |id: &WorkerId| faults.hits(*id) || task.needs_lease && !has_managers;
+            let is_hit = |id: &WorkerId| {
+                faults.hits(*id) || task.needs_lease && !has_managers || faults.stalls(input, task)
+            };
             Some((task.slot, task.worker.filter(is_hit)?))
         });
         let hit = BTreeMap::from_iter(hit);
@@ -176,6 +182,7 @@ fn add_services(answer: &mut WhatIfAnswer, input: &Input, faults: &Faults<'_>, a
         let mut effect = service_effect(service, before, after, &callers);
         let crashes = hit.values().any(|id| !faults.drained.workers.contains(id));
         if effect.outage == ServiceOutage::UntilReplaced && crashes {
+            let spec = &replicated_volumes::with_actual_mounts(before, spec);
             let seconds = failover::wait_ms(spec, input.down_after_ms, lease_ms, is_early) / 1_000;
             effect.summary += &format!(" Failover begins after about {seconds} s.");
         }
@@ -192,6 +199,9 @@ fn add_services(answer: &mut WhatIfAnswer, input: &Input, faults: &Faults<'_>, a
         for (slot, from) in hit.into_iter().take(LISTED_TASKS_MAX - answer.tasks.len()) {
             let to = places.get(&slot).filter(|id| !faults.hits(**id));
             let reason = to.is_none().then(|| match waiting.get(&slot) {
+                _ if live().any(|task| task.slot == slot && faults.stalls(input, task)) => {
+                    "a replicated volume has no quorum".to_owned()
+                }
                 _ if !faults.hits(from) => "its lease ends without managers".to_owned(),
                 _ if spec.mode == Mode::Global => {
                     "a task of a global service does not move".to_owned()
@@ -315,6 +325,14 @@ fn volumes(view: &ClusterView, faults: &Faults<'_>) -> Vec<VolumeEffect> {
     let backed_up = backed_up(view);
     let with_files = view.volumes.values().filter(|volume| volume.copy.is_some());
     let effects = with_files.filter_map(|volume| {
+        if volume.is_replicated {
+            return replicated_volumes::effect(
+                view,
+                volume,
+                faults,
+                backed_up.contains(&volume.name),
+            );
+        }
         let worker = volume.worker.filter(|id| faults.hits(*id))?;
         let (name, node) = (volume.name.clone(), view.worker_name(worker));
         let (is_lost, is_in_backups) = (

@@ -6,7 +6,7 @@
 use crate::machines::{Domain, Machines};
 use crate::majority_risks::Groups;
 use crate::predict::backed_up;
-use crate::{Input, floating_ips, service_risks, words};
+use crate::{Input, floating_ips, replicated_volumes, service_risks, words};
 use api_types::what_if::{Risk, RisksAnswer};
 use std::collections::BTreeSet;
 
@@ -32,16 +32,18 @@ pub fn risks(input: &Input) -> RisksAnswer {
     };
     answer.risks.extend(groups.managers());
     let of_managers = groups.causes(&input.voters()).unwrap_or_default();
+    answer
+        .risks
+        .extend(replicated_volumes::risks(view, &machines));
     service_risks::add(&mut answer, input, &machines, &of_managers);
     answer
         .risks
         .extend(floating_ips::risks(input, &machines, &of_managers));
     answer.risks.extend(groups.topics());
     let backed_up = backed_up(view);
-    let unsaved = view
-        .volumes
-        .values()
-        .filter(|volume| volume.copy.is_some() && !backed_up.contains(&volume.name));
+    let unsaved = view.volumes.values().filter(|volume| {
+        volume.copy.is_some() && !volume.is_replicated && !backed_up.contains(&volume.name)
+    });
     answer.notes.extend(words::note(
         "Volumes on one disk that backups do not include",
         unsaved.map(|volume| &volume.name),

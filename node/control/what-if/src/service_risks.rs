@@ -6,6 +6,7 @@ use crate::forecast::{
 };
 use crate::machines::{Domain, Machines};
 use crate::majorities::majority;
+use crate::replicated_volumes::with_actual_mounts;
 use crate::risks::{Causes, is_safe, risk};
 use crate::{Input, words};
 use advice::{Advice, Placement, Remedy, Zones};
@@ -81,7 +82,11 @@ pub(crate) fn add<'a>(
     let moves = Remedy::for_scattered_volumes(
         services().map(|service| &*service.current.spec),
         |name| {
-            let worker = view.volumes.get(name)?.worker?;
+            let worker = view
+                .volumes
+                .get(name)
+                .filter(|volume| !volume.is_replicated)?
+                .worker?;
             Some(view.workers.get(&worker)?.name.clone())
         },
         |mount| mount.worker_path.is_some(),
@@ -320,8 +325,9 @@ impl<'a> Trial<'a> {
     fn advice(&self, service: &Service) -> (String, Vec<String>) {
         let (id, old, view) = (service.id, &service.current.spec, &self.after.view);
         let Some(change) = placement(old, self.zones) else {
+            let old = &with_actual_mounts(view, old);
             let mut remedies = Remedy::for_outage(old, self.zones);
-            if !old.volumes.is_empty() {
+            if old.volumes.iter().any(|mount| !mount.replicated) {
                 let has_path = old.volumes.iter().any(|mount| mount.worker_path.is_some());
                 remedies.extend(Remedy::for_data_loss(old, has_path));
             }

@@ -7,7 +7,9 @@ use api_types::what_if::{Risk, WhatIfAnswer, WhatIfRequest};
 use base::error::Code;
 use base::records::EntryContext;
 use base::types::{NodeId, ServiceId, WorkerId};
+use cluster_types::storage::{ReplicaReport, ReplicaState};
 use scheduler::model::{Service, Status, Worker};
+use scheduler::replicas::{ReplicaSet, StorageNode};
 use service::spec::{Mode, Mount, RestartCondition};
 use service::{Spec, State};
 use topics::Command;
@@ -281,6 +283,61 @@ fn database_names_its_callers_and_is_never_scaled() {
         .unwrap()
         .status = Status::Down;
     assert!(input.risk("service/db").effect.starts_with("Already now"));
+}
+
+/// Five managers, and a database on m1 whose volume is also on m2 and m3.
+fn with_replicated_database(zones: &str) -> Input {
+    let mut input = cluster(zones, 5);
+    input.service("db", 1, |spec| {
+        with_volume(spec);
+        spec.volumes[0].replicated = true;
+    });
+    let view = &mut input.state.fleet.view;
+    let set = ReplicaSet {
+        volume: "data".to_owned(),
+        copy: view.volumes.get("data").unwrap().copy.unwrap(),
+        writer: WorkerId(1),
+        wanted: [1, 2, 3].map(WorkerId).into(),
+        voters: [1, 2, 3].map(NodeId).into(),
+        reported_at: Some(Default::default()),
+        ..ReplicaSet::default()
+    };
+    view.replica_sets
+        .insert((set.volume.clone(), set.copy), set);
+    for id in 1..=3 {
+        let mut storage = StorageNode {
+            node: Some(NodeId(id)),
+            ..StorageNode::default()
+        };
+        storage.report.replicas.push(ReplicaReport {
+            state: ReplicaState::Current,
+            ..ReplicaReport::default()
+        });
+        view.storage.insert(WorkerId(id), storage);
+    }
+    input
+}
+
+#[test]
+fn a_replicated_volume_needs_any_two_of_its_machines() {
+    let input = with_replicated_database("abcde");
+    let answer = input.ask("", "", "m1");
+    assert_eq!(services(&answer), [("db", UntilReplaced, 1)]);
+    assert_eq!(answer.outages, ["service/db"]);
+    assert!(input.ask("m2", "", "").outages.is_empty());
+    for down in ["m1 m2", "m2 m3"] {
+        assert_eq!(
+            services(&input.ask(down, "", "")),
+            [("db", UntilRepaired, 0)]
+        );
+    }
+    assert!(input.ask("", "", "m2 m3").volumes[0].is_lost);
+    assert!(input.risk("service/db").advice.contains("failover time"));
+    assert_eq!(risks(&input).risks.len(), 1);
+    assert_eq!(
+        with_replicated_database("abbcd").risk("volume/data").causes,
+        ["zone=b"]
+    );
 }
 
 #[test]

@@ -122,7 +122,7 @@ pub struct TopicEffect {
 pub struct VolumeEffect {
     pub name: String,
     pub node: String,
-    /// Otherwise it is only out of reach for tasks.
+    /// Otherwise it is at worst out of reach for tasks.
     pub is_lost: bool,
     /// Whether a service puts it into backups. That does not say that one was taken.
     pub is_in_backups: bool,
@@ -164,7 +164,7 @@ pub struct StackRisk {
 /// Something that the loss of one machine or zone stops.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Risk {
-    /// `managers`, `service/NAME`, `floating-ip/ADDRESS` or `topic/NAME`.
+    /// `managers`, `service/NAME`, `volume/NAME`, `floating-ip/ADDRESS` or `topic/NAME`.
     pub name: String,
     /// The loss of any one of these machines and zones is enough. Empty if it has stopped already.
     pub causes: Vec<String>,

@@ -29,8 +29,10 @@ pub enum Remedy {
     },
     /// A tmpfs at each of these paths, in place of an anonymous volume.
     Tmpfs(Vec<String>),
-    /// The program must keep its data on several machines.
+    /// The cluster or the program must keep its data on several machines.
     Replicate,
+    /// All its volumes are replicated already.
+    VolumeFailover,
     /// The volumes of all replicas fail together.
     MoveVolume,
     TopicReplicas,
@@ -86,6 +88,11 @@ impl Remedy {
             Remedy::SeparateData
         } else if is_single && !may_scale && spec.placement.peer_group.is_some() {
             Remedy::Peer
+        } else if has_volumes
+            && !has_local_volumes(spec)
+            && (is_single || spec.common_volumes().next().is_some())
+        {
+            Remedy::VolumeFailover
         } else if !paths.is_empty() {
             Remedy::Tmpfs(paths)
         } else if spec.common_volumes().next().is_some() || (has_volumes && is_single && !may_scale)
@@ -156,6 +163,7 @@ impl Remedy {
             let is_single = spec.mode == Mode::Replicated && spec.replicas == 1;
             if let (Some(stack), Some(mount)) = (&spec.stack, spec.volumes.first())
                 && (is_single || spec.common_volumes().next().is_some())
+                && has_local_volumes(spec)
                 && let Some(machine) = machine_of(&mount.of_slot(1).volume)
             {
                 let machines = stacks.entry(stack.as_str()).or_default();
@@ -239,6 +247,10 @@ impl Placement {
             ..Placement::default()
         }
     }
+}
+
+fn has_local_volumes(spec: &Spec) -> bool {
+    spec.volumes.iter().any(|mount| !mount.replicated)
 }
 
 fn zone_spread(spec: &Spec, zones: Zones) -> Vec<String> {

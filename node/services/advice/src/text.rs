@@ -61,10 +61,16 @@ impl Remedy {
                 "It is in a path of the worker, which backups leave out.",
             ),
             Remedy::Replicate => Advice::new(
-                format!("Accept the outage of {who}, or set up replication in the program"),
-                "A volume is on one machine, and its tasks wait for that machine. More replicas \
-                 alone do not help: with `x-per-replica`, each would have separate data. Give \
-                 services that replicate each other the same `x-peer-group`, so that they spread.",
+                format!("Replicate the data of {who}, or accept its outage"),
+                "Tasks wait for the machine of a local volume. `seaworthy apply \
+                 --replicate-volumes` (experimental) keeps volumes on three machines, but not host \
+                 paths. Scaling does not help: with `x-per-replica`, each task has separate data. \
+                 Give programs that replicate to each other the same `x-peer-group`.",
+            ),
+            Remedy::VolumeFailover => Advice::new(
+                format!("Accept the failover time of {who}"),
+                "Its volumes are replicated, so it restarts on another machine with a replica, if \
+                 that meets its constraints and has capacity.",
             ),
             Remedy::Colocate { volume, machine } => Advice::new(
                 format!("Move the volumes of {who} to {machine}"),
