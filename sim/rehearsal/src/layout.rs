@@ -11,8 +11,10 @@ use std::collections::BTreeMap;
 pub struct Layout {
     /// The machine of each running task, by service.
     pub tasks: BTreeMap<String, Vec<String>>,
-    /// The machine of each volume.
+    /// The machine of each volume, or of its writer.
     pub volumes: BTreeMap<String, String>,
+    /// The machines of each replicated volume.
+    pub volume_replicas: BTreeMap<String, Vec<String>>,
     pub partitions: Vec<Partition>,
     /// Tasks that have no place without any fault, in sentences.
     pub notes: Vec<String>,
@@ -68,6 +70,14 @@ impl Layout {
         layout.volumes = volumes
             .filter_map(|it| Some((it.name.clone(), view.worker_name(it.worker?))))
             .collect();
+        for volume in view.volumes.values() {
+            if let Some(set) = view.replica_set(volume) {
+                let machines = set.wanted.iter().map(|id| view.worker_name(*id));
+                layout
+                    .volume_replicas
+                    .insert(volume.name.clone(), machines.collect());
+            }
+        }
         let managers = stage.manager_names();
         let machine = |id: &NodeId| managers.get(id.0 as usize - 1).cloned();
         for partition in state.streams.partitions.values() {
@@ -100,7 +110,7 @@ impl Layout {
         self.partitions.iter().filter(|it| self.probe_of(it) == *it)
     }
 
-    /// Whether a volume or a partition cannot do without the disk of this machine.
+    /// Whether this machine writes a volume, or has a disk that a partition cannot do without.
     pub(crate) fn has_sole_data(&self, machine: &String) -> bool {
         let needs = |it: &Partition| it.machines.len() < 3 && it.machines.contains(machine);
         self.volumes.values().any(|on| on == machine) || self.partitions.iter().any(needs)

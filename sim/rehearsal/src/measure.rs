@@ -222,9 +222,13 @@ impl Evidence<'_> {
         facts
     }
 
-    /// A machine on which the service writes to a full disk.
+    /// A machine on which the service has a local volume on a full disk.
     fn full_disk(&self, service: &StagedService) -> Option<String> {
-        let writes = service.spec.volumes.iter().any(|mount| !mount.read_only);
+        let writes = service
+            .spec
+            .volumes
+            .iter()
+            .any(|mount| !mount.read_only && !mount.replicated);
         let mut machines = self.layout.machines_of(&service.spec.name).iter();
         machines
             .find(|machine| writes && self.damage.full.contains(*machine))
@@ -334,15 +338,17 @@ impl Evidence<'_> {
 
     fn volumes_at_risk(&self, name: &str) -> Vec<DataAtRisk> {
         let spec = self.stage.service(name).map(|it| &it.spec);
-        let hit = self.layout.volumes.iter().filter(|(volume, machine)| {
-            self.damage.is_away(machine)
-                && spec.is_some_and(|it| it.uses_volume(volume, it.replicas))
-        });
-        Vec::from_iter(hit.map(|(volume, machine)| DataAtRisk {
-            volume: Some(volume.clone()),
-            machines: vec![machine.clone()],
-            is_lost: self.damage.lost.contains(machine),
-        }))
+        let mut risks = Vec::new();
+        for (volume, machine) in &self.layout.volumes {
+            if spec.is_some_and(|spec| spec.uses_volume(volume, spec.replicas)) {
+                let local = vec![machine.clone()];
+                let machines = self.layout.volume_replicas.get(volume).unwrap_or(&local);
+                let risk = self.replicas_at_risk([machines]).1.pop();
+                let volume = Some(volume.clone());
+                risks.extend(risk.map(|risk| DataAtRisk { volume, ..risk }));
+            }
+        }
+        risks
     }
 
     /// For Raft groups on these machines: the first lost majority, and what all of them hold.

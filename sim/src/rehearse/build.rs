@@ -9,6 +9,7 @@ use fleet::Command;
 use futures::future::join_all;
 use rehearsal::{Entrance, Layout, OPEN_LABEL, Stage};
 use scheduler::model::{Service, Status};
+use scheduler::replicas::Redundancy;
 use service::status::{Availability, Phase};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,21 +39,22 @@ pub(super) async fn build(
         set_availability(cluster, &machine.name, machine.availability).await;
     }
     for (name, machine) in &stage.blueprint.volumes {
-        let (name, worker) = (name.clone(), Some(machine.clone()));
-        send_command(
-            cluster,
-            Command::VolumeCreate {
-                name,
-                worker,
-                stack: None,
-            },
-        )
-        .await;
+        create_volume(cluster, stage, name, machine).await?;
     }
     create_services(cluster, stage).await?;
     create_topics(cluster, stage).await?;
     set_distances(cluster, stage);
     wait_until(cluster, stage.start_max(), || !is_changing(cluster, stage)).await;
+    let has_replicas = || {
+        let state = newest(cluster);
+        let view = &state.fleet.view;
+        let mut sets = view
+            .volumes
+            .values()
+            .filter_map(|volume| view.replica_set(volume));
+        sets.all(|set| view.redundancy(set) == Redundancy::Healthy)
+    };
+    wait_until(cluster, STEP_MAX, has_replicas).await;
     Layout::of(stage, &newest(cluster))
 }
 
@@ -130,6 +132,31 @@ async fn set_availability(cluster: &Cluster, machine: &str, availability: Availa
         labels: BTreeMap::new(),
     };
     send_command(cluster, command).await;
+}
+
+async fn create_volume(
+    cluster: &Cluster,
+    stage: &Stage,
+    name: &str,
+    machine: &str,
+) -> Result<(), String> {
+    let creation = Command::VolumeCreate {
+        name: name.to_owned(),
+        worker: Some(machine.to_owned()),
+        stack: None,
+    };
+    send_command(cluster, creation).await;
+    let specs = stage.services.iter().map(|service| &service.spec);
+    let mut mounts = specs.filter_map(|spec| spec.mount_of(name, spec.replicas));
+    if mounts.any(|mount| mount.replicated) {
+        let conversion = Command::VolumeConvert {
+            name: name.to_owned(),
+            replicated: true,
+            size_bytes: None,
+        };
+        create(cluster, name, conversion).await?;
+    }
+    Ok(())
 }
 
 /// Services whose tasks have given machines begin without tasks, and grow machine by machine.

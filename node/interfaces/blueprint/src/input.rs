@@ -38,6 +38,9 @@ pub struct Input {
     /// Clients enter through a load balancer that detects a dead machine in this time
     #[arg(long, value_name = "TIME", value_parser = units::time_ms)]
     pub load_balancer: Option<u64>,
+    /// Replicate volumes, as `seaworthy apply --replicate-volumes` does
+    #[arg(long)]
+    pub replicate_volumes: bool,
     /// How long a service takes to start, such as web=8s; without a name, all others
     /// [default: as measured in the export, or 2s]
     #[arg(long, value_name = "[SERVICE=]TIME", value_delimiter = ',', value_parser = start_time)]
@@ -111,7 +114,11 @@ impl Input {
                     "{name} describes a whole cluster: edit it, or name a Compose file and add --machines {name}"
                 ));
             }
-            self.described(name, &text)?
+            let mut described = self.described(name, &text)?;
+            if self.replicate_volumes {
+                described.replicate_volumes();
+            }
+            described
         } else {
             let parsed = compose::read_in(name, &text, &project);
             self.with_machines(parsed.map_err(|faults| faults.join("\n"))?, files, inspect)?
@@ -163,7 +170,7 @@ impl Input {
         let machines = self.machines.as_deref().unwrap_or("3");
         if let Ok(count) = machines.parse() {
             let mut blueprint = self.equal_machines(count)?;
-            blueprint.apply(parsed, inspect);
+            blueprint.apply(parsed, inspect, self.replicate_volumes);
             blueprint.assume_constraints();
             return Ok(blueprint);
         }
@@ -183,7 +190,7 @@ impl Input {
                 ));
             }
         }
-        blueprint.apply(parsed, inspect);
+        blueprint.apply(parsed, inspect, self.replicate_volumes);
         Ok(blueprint)
     }
 
@@ -297,12 +304,33 @@ fn read(name: &str, files: &dyn Files) -> Result<String, String> {
 }
 
 impl Blueprint {
+    fn replicate_volumes(&mut self) {
+        for Service { spec, .. } in &mut self.services {
+            let mut mounts = std::mem::take(&mut spec.volumes);
+            for mount in &mut mounts {
+                mount.replicated |= spec.can_replicate(mount) && !crate::is_worker_path(mount);
+            }
+            spec.volumes = mounts;
+        }
+    }
+
     /// As `seaworthy apply`: the services of the file replace those of its stack. They keep their
-    /// start times and the places of their volumes.
-    fn apply(&mut self, mut file: ParsedFile, inspect: Inspector<'_>) {
+    /// start times, and the places and replication of their volumes.
+    fn apply(&mut self, mut file: ParsedFile, inspect: Inspector<'_>, replicates: bool) {
         let stack = file.stack.unwrap_or_default();
         let images = Inspection::of_stack(&stack, &mut file.specs, inspect);
         stack.link(&mut file.specs);
+        if replicates {
+            stack.replicate_volumes(&mut file.specs);
+        }
+        for mount in file.specs.iter_mut().flat_map(|spec| &mut spec.volumes) {
+            let mut known = self
+                .services
+                .iter()
+                .flat_map(|service| &service.spec.volumes);
+            mount.replicated |= !stack.local_volumes.contains(&mount.volume)
+                && known.any(|old| old.replicated && old.volume == mount.volume);
+        }
         let is_replaced = |Service { spec, .. }: &mut Service| {
             spec.stack.as_ref() == Some(&stack.name) && !stack.inactive.contains(&spec.name)
                 || file.specs.iter().any(|new| new.name == spec.name)

@@ -113,6 +113,7 @@ fn mounts(full: &Spec) -> Vec<Mount> {
                 read_only: uses.all(|other| other.read_only),
                 shared: mount.shared,
                 per_replica: mount.per_replica,
+                replicated: mount.replicated,
                 ..Mount::default()
             });
         }

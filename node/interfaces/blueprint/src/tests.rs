@@ -266,3 +266,19 @@ fn export_of_the_first_release_still_reads() {
     assert_eq!(cluster.settings.down_after_ms, Some(30_000));
     assert_eq!((cluster.services.len(), cluster.topics.len()), (1, 2));
 }
+
+#[test]
+fn replication_covers_image_volumes_but_no_worker_paths() {
+    let file = "name: s\nservices: {db: {image: 'redis:7', volumes: ['/srv/db:/host']}}";
+    let local = load("c.yaml", file, "").unwrap().to_toml();
+    let flagged = load("c.yaml --replicate-volumes", file, "").unwrap();
+    let applied_again = load("c.yaml --machines m.toml", file, &flagged.to_toml()).unwrap();
+    let exported = load("m.toml --replicate-volumes", "", &local).unwrap();
+    for cluster in [flagged, applied_again, exported] {
+        let mounts = cluster.services[0].spec.volumes.iter();
+        assert_eq!(
+            Vec::from_iter(mounts.map(|mount| mount.replicated)),
+            [false, true]
+        );
+    }
+}
