@@ -13,6 +13,7 @@ impl Default for Cluster {
             duration_s: Span::one(20.0),
             random_knobs: half(),
             down_after_ms: None,
+            volume_lease_ms: None,
             workers: zero(),
             knobs: BTreeMap::new(),
             link_kb_s: None,

@@ -27,7 +27,9 @@ pub use machines::{MachineOperation, Machines};
 pub use procedure::Procedure;
 pub use registry::{all, find, with_handbook_page};
 pub use sites::{Incident, Sites};
-pub use step::{Action, Crash, CutDirection, CutShape, Remedy, Step, Target, TokenKind, Trigger};
+pub use step::{
+    Action, Crash, CutDirection, CutShape, Remedy, Step, StorageCrash, Target, TokenKind, Trigger,
+};
 pub use streams::{Replica, Streams, Topic};
 pub use sweep::{Cost, Costs, Sweep};
 pub use traffic::{Caller, Entrance, RequestFault};
@@ -243,6 +245,9 @@ pub struct Cluster {
     /// `workers.down_after_ms` in every manager's configuration; `None` for the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub down_after_ms: Option<u64>,
+    /// The lease of a replicated volume's writer; `None` for the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_lease_ms: Option<u64>,
     /// Number of workers. Zero unless the scenario is about tasks.
     #[serde(default = "zero", skip_serializing_if = "is_nothing")]
     pub workers: Span,
@@ -345,6 +350,10 @@ pub struct Generated {
     pub floating_ip: f64,
     /// Two stacks whose containers use the built-in Kafka and etcd. Only on whole machines.
     pub builtin: f64,
+    /// Workers can replicate volumes, and the generated stacks use that.
+    pub replicated_volumes: f64,
+    /// The share of the operator's steps in such runs that convert the volumes of a stack.
+    pub conversions: f64,
     /// Whether some seeds have more than a few clients and objects.
     pub scales: bool,
 }
@@ -518,6 +527,8 @@ impl Scenario {
             ("generated.webhooks", generated.webhooks),
             ("generated.floating_ip", generated.floating_ip),
             ("generated.builtin", generated.builtin),
+            ("generated.replicated_volumes", generated.replicated_volumes),
+            ("generated.conversions", generated.conversions),
         ];
         if let Some((name, share)) = shares
             .iter()

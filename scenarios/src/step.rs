@@ -244,6 +244,18 @@ pub enum Action {
         /// Time until the restart, seconds.
         down_s: Span,
     },
+    /// The storage process of replicated volumes ends. Its worker starts it again.
+    StorageCrash {
+        who: Target,
+        /// Ways to end; a seed chooses one.
+        how: Vec<StorageCrash>,
+        /// Time in which it cannot start, seconds.
+        down_s: Span,
+    },
+    /// The device process of one replicated volume is killed.
+    DeviceCrash { who: Target },
+    /// A bit flips in the image of a volume's replica, or one of its sectors becomes unreadable.
+    ReplicaRot { who: Target },
     /// The process of one task of a service is killed.
     TaskCrash { service: String },
     /// Tasks of a service stay healthy, but fail requests or delay them.
@@ -391,6 +403,14 @@ impl Action {
                 | Action::ClockDrift { .. }
                 | Action::ClockJump { .. }
                 | Action::ClockFreeze { .. }
+        )
+    }
+
+    /// Whether it has no effect without replicated volumes.
+    pub fn needs_replicated_volumes(&self) -> bool {
+        matches!(
+            self,
+            Action::StorageCrash { .. } | Action::DeviceCrash { .. } | Action::ReplicaRot { .. }
         )
     }
 
@@ -581,6 +601,16 @@ pub enum Crash {
     Kill,
     /// SIGTERM: a graceful stop.
     Stop,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StorageCrash {
+    Kill,
+    /// SIGTERM, as in an upgrade.
+    Stop,
+    /// It is killed, and loses its directory with all replicas.
+    Wipe,
 }
 
 /// Shape of a network cut.

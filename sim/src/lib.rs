@@ -9,6 +9,7 @@
 //! - `nemesis`: faults, and commands of operators.
 //! - `keys`, `streams`, `stacks`, `api`, `recovery`: the workloads. `workers` and `traffic` are the
 //!   tasks and proxies under them, and `access` has the credentials.
+//! - `mounts`: replicated volumes under the workers.
 //! - `machines`: the workload that adds, changes and replaces machines.
 //! - `volumes`: storage processes and devices without a cluster.
 //! - `procedure`: backups, restores, restarts and upgrades. `sites`: failovers between clusters.
@@ -26,6 +27,7 @@ pub mod cluster;
 pub mod env;
 pub mod keys;
 mod machines;
+mod mounts;
 pub mod nemesis;
 pub mod oracle;
 pub mod planted;

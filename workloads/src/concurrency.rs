@@ -53,7 +53,9 @@ pub(crate) fn writers_at_once(runs: &[TaskProcess], span: Span) -> f64 {
     for at in moments(runs, span) {
         let mut writers: BTreeMap<&str, u32> = BTreeMap::new();
         let is_writer = |run: &&TaskProcess| {
-            run.is_running(at) && run.declared_dead.is_none_or(|given_up| at < given_up)
+            run.is_running(at)
+                && !run.is_frozen(at)
+                && run.declared_dead.is_none_or(|given_up| at < given_up)
         };
         for volume in runs.iter().filter(is_writer).flat_map(|run| &run.volumes) {
             *writers.entry(volume).or_default() += 1;
@@ -111,6 +113,7 @@ mod tests {
             // A process with a stop signal counts until it has ended.
             stop_requested: Some(second(from + 1)),
             declared_dead: None,
+            frozen_since: None,
             ended: Some(second(to)),
             reason: String::new(),
         }

@@ -52,6 +52,9 @@ pub struct TaskProcess {
     /// When an operator declared the machine dead (`node rm --force`). From then on another process
     /// may replace this one.
     pub declared_dead: Option<Duration>,
+    /// Since when a replicated volume without a lease has frozen the process. A thaw clears this,
+    /// so only a process that never runs again may have a successor.
+    pub frozen_since: Option<Duration>,
     /// When the process had ended completely.
     pub ended: Option<Duration>,
     /// Why it ended.
@@ -76,6 +79,8 @@ pub struct Launch {
     pub has_passed: bool,
     /// Whether a fault makes all further checks fail.
     pub is_hung: bool,
+    /// Whether one of its replicated volumes was unmounted before the next attempt.
+    pub has_lost_volume: bool,
     /// Which start of its worker has launched it.
     pub worker_start: u64,
 }
@@ -91,6 +96,7 @@ impl Launch {
             checks: Vec::new(),
             has_passed: false,
             is_hung: false,
+            has_lost_volume: false,
             worker_start: 0,
         }
     }
@@ -100,6 +106,11 @@ impl TaskProcess {
     /// Whether the process runs at `at`.
     pub fn is_running(&self, at: Duration) -> bool {
         self.started <= at && self.ended.is_none_or(|to| at < to)
+    }
+
+    /// Whether the process has done nothing since `at`.
+    pub fn is_frozen(&self, at: Duration) -> bool {
+        self.frozen_since.is_some_and(|since| since <= at)
     }
 
     /// The time in which the process serves: from being ready until its stop signal or its end.

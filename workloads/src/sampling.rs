@@ -140,10 +140,14 @@ pub fn whole_number(span: &Span, rng: &mut ChaCha8Rng) -> u32 {
 impl PlannedStep {
     /// Whether the step destroys acknowledged data of a node. A run may have at most one such step.
     pub fn is_destructive(&self) -> bool {
+        if let Action::StorageCrash { how, .. } = &self.step.action {
+            return *self.pick(how, 0) == scenarios::StorageCrash::Wipe;
+        }
         matches!(
             self.step.action,
             Action::Wipe { .. }
                 | Action::BitRot { .. }
+                | Action::ReplicaRot { .. }
                 | Action::RemoveManager { .. }
                 | Action::DiskFalseSyncs { .. }
                 | Action::SegmentRot { .. }

@@ -38,6 +38,8 @@ pub(crate) struct HostState {
     /// That of its CLI context.
     pub(crate) api_key: Option<String>,
     pub(super) power_losses: u64,
+    /// How often a volume or an image was mounted there.
+    pub(crate) mounts: u64,
     /// The holder of the lock on its data directory.
     lock: Weak<()>,
 }

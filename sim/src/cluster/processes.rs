@@ -21,6 +21,8 @@ use tokio::sync::Notify;
 
 /// Longest clean shutdown; then the process is killed.
 const GRACEFUL_STOP_MAX: Duration = Duration::from_secs(8);
+/// What a worker may add to that for replicated volumes without a quorum.
+const UNMOUNT_MAX: Duration = Duration::from_secs(12);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeKind {
@@ -254,7 +256,10 @@ impl Cluster {
             .trial
             .as_ref()
             .map(|trial| 2 * trial.stage.start_max());
-        let end = self.recorder.now() + GRACEFUL_STOP_MAX + slack.unwrap_or_default();
+        let mut end = self.recorder.now() + GRACEFUL_STOP_MAX + slack.unwrap_or_default();
+        if self.plan.generated.replicated_volumes && process.kind == NodeKind::Worker {
+            end += UNMOUNT_MAX;
+        }
         while self.recorder.now() < end {
             if self.exit_reason(name).is_some() {
                 return self.recorder.sometimes("a clean shutdown completed");
@@ -302,6 +307,9 @@ impl Cluster {
                 .log(&self.place(&process), Level::Story, "is STOPPED (SIGSTOP)");
             self.executor.pause(task_node);
         }
+        if let Some(node) = self.storage_node(name) {
+            self.executor.pause(node);
+        }
     }
 
     pub fn resume(&self, name: &str) {
@@ -311,6 +319,15 @@ impl Cluster {
                 .log(&self.place(&process), Level::Story, "is resumed (SIGCONT)");
             self.executor.resume(task_node);
         }
+        if let Some(node) = self.storage_node(name) {
+            self.executor.resume(node);
+        }
+    }
+
+    /// Its storage process, if `name` is a whole machine.
+    fn storage_node(&self, name: &str) -> Option<madsim::task::NodeId> {
+        let machine = self.machine(name).filter(|_| !name.contains('/'))?;
+        machine.mounts().storage_node()
     }
 
     /// Why the process `name` has exited by itself, if it has.
@@ -380,6 +397,9 @@ impl Cluster {
         let all = Vec::from_iter(self.lock().values().map(|slot| slot.task_node));
         for name in self.all_names() {
             simdisk::disk(&name).freeze();
+            if let Some(node) = self.storage_node(&name) {
+                self.executor.kill(node);
+            }
         }
         for task_node in all {
             self.executor.kill(task_node);

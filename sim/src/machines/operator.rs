@@ -288,7 +288,7 @@ impl Operator {
                 Some(transfer) if transfer.is_import && self.done.load(Ordering::Relaxed) => {
                     format!("volume cancel {}", volume.name)
                 }
-                None if volume.worker == Some(worker.id) => {
+                None if volume.worker == Some(worker.id) && !volume.is_replicated => {
                     format!("volume move {} {to} --detach", volume.name)
                 }
                 _ => continue,

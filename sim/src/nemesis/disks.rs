@@ -244,7 +244,7 @@ impl Faults {
             .end_process(name, Crash::Kill, CrashMode::KeepAll)
             .await;
         let (part, mut rng) = (
-            "/groups/log/0",
+            "manager/groups/log/0",
             simdisk::Rng::new(self.with_rng(|rng| rng.random())),
         );
         if self.with_rng(|rng| rng.random_bool(0.3)) {

@@ -4,6 +4,7 @@
 mod commands;
 mod disks;
 mod schedule;
+mod volumes;
 
 pub(crate) use schedule::Schedule;
 
@@ -234,6 +235,13 @@ impl Faults {
                 }
                 self.crash(names, Crash::Stop, span(down_s, 0)).await;
             }
+            Action::StorageCrash { who, how, down_s } => {
+                let names = self.resolve_target(who);
+                self.crash_storage(names, *planned.pick(how, 0), span(down_s, 1))
+                    .await;
+            }
+            Action::DeviceCrash { who } => self.crash_devices(self.resolve_target(who)),
+            Action::ReplicaRot { who } => self.corrupt_replicas(self.resolve_target(who)),
             Action::TaskCrash { service } => {
                 self.count_fault_of(service);
                 traffic::crash_task(&self.cluster, service, self.fork_rng());

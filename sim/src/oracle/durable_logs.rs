@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 const LOG: &str = "/wal/";
 /// The log that all partitions of a node share.
-const SHARED_LOG: &str = "/groups/log/";
+const SHARED_LOG: &str = "manager/groups/log/";
 /// The entry that founds a cluster: its state is in the log itself, without a snapshot.
 const FOUNDING: Index = Index(1);
 /// Folder of the snapshots on a node's disk.

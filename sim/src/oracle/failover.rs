@@ -2,7 +2,8 @@
 //!
 //! - `false_failover`: a worker is marked unreachable although a majority could connect to it.
 //! - `late_failover`: one machine is lost and all else works, but its tasks are not given up.
-//! - `given_up_early`: a task with a volume or a full lease is lost before its worker is down.
+//! - `given_up_early`: a task with a local volume or a full lease is lost before its worker is
+//!   down.
 //! - `delay_ignored`: a task is replaced within the failover delay of its service.
 
 use crate::cluster::Cluster;
@@ -133,7 +134,8 @@ impl Watch {
         else {
             return Ok(());
         };
-        let is_bound = !task.volumes.is_empty() || task.needs_lease && task.lease_ms.is_none();
+        let is_bound = task.volumes.iter().any(|mount| !mount.replicated)
+            || task.needs_lease && task.lease_ms.is_none();
         if is_bound && !self.were_down.contains(&worker) {
             return Err(failure!(FalseFailover, "given_up_early: {task:?}"));
         }

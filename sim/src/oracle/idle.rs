@@ -107,9 +107,9 @@ fn excess(cluster: &Cluster, process: &ProcessName) -> Option<String> {
     }
     let manager = cluster.handle(&process.host);
     let partitions = manager.map_or(0, |manager| manager.cluster().streams.partitions.len());
-    let running = cluster
-        .machine(&process.host)
-        .map_or(0, |machine| machine.tasks().len());
+    let running = cluster.machine(&process.host).map_or(0, |machine| {
+        machine.tasks().len() + machine.mounts().count()
+    });
     held.tasks.alive().into_iter().find_map(|(place, count)| {
         // What an area may start a task for.
         let objects = match place.file().split('/').nth(1) {

@@ -135,6 +135,7 @@ pub struct Generated {
     pub webhooks: bool,
     pub floating_ip: bool,
     pub builtin: bool,
+    pub replicated_volumes: bool,
 }
 
 impl Generated {
@@ -329,6 +330,11 @@ impl Plan {
         generated.webhooks = draw_apart("plan.webhooks", shares.webhooks);
         generated.floating_ip = draw_apart("plan.floating_ip", shares.floating_ip);
         generated.builtin = machines && draw_apart("plan.builtin", shares.builtin);
+        generated.replicated_volumes =
+            workers >= 3 && draw_apart("plan.replicated_volumes", shares.replicated_volumes);
+        if !generated.replicated_volumes {
+            steps.retain(|planned| !planned.step.action.needs_replicated_volumes());
+        }
         if generated.builtin {
             // The other models assume that only their own clients have keys and topics.
             (generated.keys, generated.streams, generated.api) = (None, None, None);

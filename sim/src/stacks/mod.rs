@@ -145,11 +145,26 @@ fn follow_states(cluster: &Cluster, observed: Arc<Mutex<Observed>>) {
             .filter(|worker| worker.shutdown_ms.is_some() || worker.unreachable_ms.is_some())
         {
             let tasks = view.tasks.of_worker(worker.id);
-            let movable = tasks.filter(|task| task.volumes.is_empty());
+            let movable = tasks.filter(|task| task.volumes.iter().all(|mount| mount.replicated));
             let services = movable.filter_map(|task| view.services.get(&task.service));
             observed
                 .handed_over
                 .extend(services.map(|service| service.current.spec.name.clone()));
+        }
+        // They also leave a worker whose storage process stays down.
+        for task in view
+            .tasks
+            .values()
+            .filter(|task| task.has_only_replicated_volumes())
+        {
+            let storage = task.worker.and_then(|id| view.storage.get(&id));
+            if storage.is_some_and(|storage| storage.report.error.is_some())
+                && let Some(service) = view.services.get(&task.service)
+            {
+                observed
+                    .handed_over
+                    .insert(service.current.spec.name.clone());
+            }
         }
         let complete = view
             .tasks

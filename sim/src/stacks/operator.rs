@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use workloads::reporter::{Protocol, Reporter};
 use workloads::salt::Salted;
-use workloads::stacks::{PASSWORD, Role, SECRET_MARK, Stacks};
+use workloads::stacks::{PASSWORD, Replication, Role, SECRET_MARK, Stacks};
 use workloads::swarm::{Scale, Swarm};
 
 /// The label that keeps some services off a worker.
@@ -56,6 +56,7 @@ enum Step {
     Lease,
     Canary,
     Switch,
+    Convert,
     Drain,
     Label,
     RestartWorker,
@@ -131,7 +132,12 @@ pub(super) fn node<O: Operation>(name: &str) -> Call<O> {
 impl Operator {
     pub(super) fn new(cluster: &Cluster, scale: Scale) -> Self {
         let mut rng = cluster.world.stream("stacks");
-        let model = Stacks::draw(scale, cluster.worker_names(), &mut *rng);
+        let mut model = Stacks::draw(scale, cluster.worker_names(), &mut *rng);
+        for stack in model.names() {
+            if cluster.plan.generated.replicated_volumes && rng.random_bool(0.8) {
+                model.convert(stack, &mut *rng);
+            }
+        }
         Operator {
             cluster: cluster.clone(),
             unapplied: model.names().into(),
@@ -164,7 +170,15 @@ impl Operator {
             let steps = Swarm::draw(&[], &OF_SERVICES, &mut self.rng());
             self.apply_unapplied().await;
             while pause().await {
-                self.step(steps.pick(&mut self.rng())).await;
+                let (plan, rng) = (&self.cluster.plan, &mut self.rng());
+                let converts = plan.generated.replicated_volumes
+                    && rng.random_bool(plan.scenario.workload.generated.conversions);
+                let step = if converts {
+                    Step::Convert
+                } else {
+                    steps.pick(rng)
+                };
+                self.step(step).await;
                 self.apply_unapplied().await;
             }
         };
@@ -193,6 +207,10 @@ impl Operator {
                     .define(stack, chosen.role, step == Step::Break, rng)
             }
             Step::Toggle => self.edit(stack).toggle(stack, *Role::ALL.choose(rng)?, rng),
+            Step::Convert => {
+                self.model().disturb_volumes();
+                self.edit(stack).convert(stack, rng);
+            }
             Step::MovePort => self.edit(stack).move_port(name),
             Step::Scale => {
                 let replicas = self.model().scale(name, rng)?;
@@ -324,7 +342,11 @@ impl Operator {
                 .values()
                 .any(|service| service.rolls_back);
             self.may_drift.set(self.may_drift.get() || rolls_back);
-            if let Some(output) = self.command("apply -f -", file).await {
+            let line = match self.model().replication.get(stack) {
+                Some(Replication::Flag) => "apply -f - --replicate-volumes",
+                _ => "apply -f -",
+            };
+            if let Some(output) = self.command(line, file).await {
                 self.edit(stack);
                 failed = Some(output);
             }
@@ -333,7 +355,7 @@ impl Operator {
     }
 
     /// Runs the CLI. Returns its output if it fails.
-    async fn command(&self, line: &str, input: String) -> Option<String> {
+    pub(super) async fn command(&self, line: &str, input: String) -> Option<String> {
         let line = format!("{line} --timeout 1500ms --wait-timeout 1500ms");
         let (code, output) = operator::run_with_input(&self.cluster, &line, input.into()).await;
         let recorder = &self.cluster.recorder;

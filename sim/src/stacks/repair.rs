@@ -37,9 +37,32 @@ impl Operator {
             }
         }
         let failed = self.apply_unapplied().await;
-        failed.map_or(Ok(()), |output| {
-            Err(failure!(Converged, "apply_fails: {output}"))
-        })
+        if let Some(output) = failed {
+            return Err(failure!(Converged, "apply_fails: {output}"));
+        }
+        wanted
+            .values()
+            .try_for_each(|service| self.check_replication(service))
+    }
+
+    /// Whether the tasks of a service have the kind of volumes that the last `apply` asked for.
+    fn check_replication(&self, wanted: &Definition) -> Result<(), Failure> {
+        let state = newest(&self.cluster);
+        let (view, service) = (&state.fleet.view, state.fleet.service(&wanted.name()));
+        let tasks = service
+            .iter()
+            .flat_map(|service| view.tasks.of_service(service.id));
+        let is_replicated = self.model().is_replicated(wanted.stack);
+        let mut mounts = tasks
+            .filter(|task| task.is_available())
+            .flat_map(|task| &task.volumes);
+        let Some(mount) = mounts.find(|mount| mount.replicated != is_replicated) else {
+            return Ok(());
+        };
+        if self.may_drift.get() {
+            self.edit(wanted.stack);
+        }
+        Err(failure!(Converged, "stack_differs: a task has {mount:?}"))
     }
 
     /// A rollout of tasks that cannot start must pause or roll back by itself. One with volumes may

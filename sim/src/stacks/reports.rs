@@ -119,11 +119,16 @@ pub(super) fn check_removals(old: &ClusterState, new: &ClusterState) -> Result<(
     let changed = view.workers.differences(&old.fleet.view.workers);
     for worker in changed.into_iter().filter_map(|id| view.workers.get(id)) {
         let is_needed = view.tasks.of_worker(worker.id).any(|task| {
-            let is_exclusive = task.needs_lease || task.volumes.iter().any(|mount| !mount.shared);
+            let is_exclusive = task.needs_lease
+                || task
+                    .volumes
+                    .iter()
+                    .any(|mount| !mount.shared && !mount.replicated);
             !task.state.is_end() && (is_exclusive || worker.status != Status::Down)
         });
-        let is_needed =
-            is_needed || scheduler::standby::last_upload_copy(view, worker.id).is_some();
+        let is_needed = is_needed
+            || scheduler::standby::last_upload_copy(view, worker.id).is_some()
+            || view.volume_needing(worker.id).is_some();
         let removal = Command::WorkerRemove {
             name: worker.name.clone(),
             force: false,

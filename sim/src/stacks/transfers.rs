@@ -4,8 +4,8 @@ use super::operator::Operator;
 use crate::cluster::shell::{STORAGE, Shell};
 use crate::recovery::run_until;
 use crate::recovery::storage::MemoryStorage;
-use crate::workers::newest;
 use crate::workers::volume_data::{Location, VolumeData, is_orphan, places};
+use crate::workers::{newest, wait_until};
 use api_types::operations::*;
 use api_types::params::{ARCHIVE, DUMP, FROM_OFFSET, LAST_PART, VOLUME};
 use api_types::volumes::{ImportRequest, MoveRequest};
@@ -16,6 +16,7 @@ use bytes::Bytes;
 use rand::Rng;
 use rand::seq::IteratorRandom;
 use scenarios::{Action, failure};
+use scheduler::replicas::Redundancy;
 use std::io::{self, Read};
 use std::time::Duration;
 use worker_protocol::volume::PART_BYTES_MAX;
@@ -93,14 +94,14 @@ impl Operator {
     /// An archive must show its volume at one instant between the first request and the last.
     pub(super) async fn export(&self, rng: &mut impl Rng) -> Option<()> {
         let (name, place) = self.pick_volume(rng)?;
-        let count = self.data().model().writes(&place.dir).len();
+        let count = self.data().model().acknowledged(&place.dir);
         let start =
             volume::<StartExport>(&name).with_some(&DUMP, rng.random_bool(0.2).then_some(true));
         let (id, mut bytes) = (self.call(start).await?.id, Vec::new());
         // Otherwise it is not known which copy the export reads.
         places(&newest(&self.cluster))
             .get(&name)
-            .filter(|now| **now == place)?;
+            .filter(|now| now.dir == place.dir)?;
         loop {
             let read = volume::<ReadExport>(&name).with(&ARCHIVE, id);
             let part = self
@@ -119,6 +120,9 @@ impl Operator {
             files.and_then(|files| self.data().model().exported(&place.dir, count, &files));
         let recorder = &self.cluster.recorder;
         match writes {
+            Some(_) if place.is_replicated => {
+                recorder.sometimes("a replicated volume was exported")
+            }
             Some(_) => recorder.sometimes("a volume was exported"),
             None => recorder.fail(failure!(
                 VolumeData,
@@ -176,14 +180,14 @@ impl Operator {
         storage.fail(if rng.random_bool(0.2) { 0.2 } else { 0.0 });
         let shell = Shell::new(&[cluster], storage.open());
         let stop = || madsim::time::sleep(Duration::from_secs(3));
-        let count = self.data().model().writes(&place.dir).len();
+        let count = self.data().model().acknowledged(&place.dir);
         let all = Vec::from_iter(places(&newest(cluster)).into_keys()).join(" --volume ");
         let line =
             format!("backup create {STORAGE} --without-topics --without-secrets --volume {all}");
         run_until(cluster, &shell, &line, stop()).await.ok()?;
         places(&newest(cluster))
             .get(&name)
-            .filter(|now| **now == place)?;
+            .filter(|now| now.dir == place.dir)?;
         let suffix = format!(".{name}_000000.volume");
         let files = storage
             .contents(&suffix)
@@ -212,6 +216,35 @@ impl Operator {
         Some(())
     }
 
+    /// A volume that was founded while a machine was down has two voters, and a lost disk takes its
+    /// quorum. The other replica has all acknowledged writes, so the model excuses nothing.
+    async fn promote_lone_replicas(&self) {
+        let lost = || {
+            let state = newest(&self.cluster);
+            let view = &state.fleet.view;
+            let sets = view
+                .volumes
+                .values()
+                .filter_map(|volume| view.replica_set(volume));
+            let lost = sets
+                .filter(|set| set.voters.len() == 2 && view.redundancy(set) == Redundancy::Lost);
+            Vec::from_iter(lost.map(|set| set.volume.clone()))
+        };
+        // The managers may not know of a third voter yet.
+        wait_until(&self.cluster, Duration::from_secs(20), || lost().is_empty()).await;
+        for name in lost() {
+            self.model().disturb_volumes();
+            self.cluster
+                .recorder
+                .sometimes("a lone replica was promoted");
+            self.command(
+                &format!("volume promote {name} --lose-writes"),
+                String::new(),
+            )
+            .await;
+        }
+    }
+
     pub(super) async fn repair_volumes(&self) -> Option<()> {
         let state = newest(&self.cluster);
         let view = &state.fleet.view;
@@ -229,12 +262,13 @@ impl Operator {
                 self.call(volume::<RemoveVolume>(name)).await?;
             }
         }
+        self.promote_lone_replicas().await;
         // While no service mounts two volumes together, one can move without the other.
         for stack in STACKS {
             let db = state.fleet.service(&format!("{stack}-db"));
             let mounts = db.iter().flat_map(|db| &db.current.spec.volumes);
             let volumes = mounts.filter_map(|mount| view.volumes.get(&mount.volume));
-            let homes = volumes.filter(|volume| volume.transfer.is_none());
+            let homes = volumes.filter(|volume| volume.transfer.is_none() && !volume.is_replicated);
             let homes = Vec::from_iter(homes.filter_map(|it| Some((&it.name, it.worker?))));
             if let [(name, from), (_, to)] = homes[..]
                 && from != to

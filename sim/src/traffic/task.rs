@@ -8,7 +8,7 @@ use super::bridge::Bridge;
 use super::exchange::{Link, Order, Shape, payload};
 use super::http::{Connection, Head, invalid};
 use super::{Application, Pool, Traffic, http2, lock};
-use crate::workers::volume_data::{Location, VolumeData};
+use crate::workers::volume_data::TaskVolumes;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::{join, join_all};
@@ -38,8 +38,7 @@ pub(crate) struct Program {
     pub(crate) assignment: Assignment,
     pub(crate) attempt: u32,
     pub(crate) behaviour: Behaviour,
-    pub(crate) volumes: Vec<Location>,
-    pub(crate) data: VolumeData,
+    pub(crate) volumes: TaskVolumes,
 }
 
 pub(crate) struct Server {
@@ -289,17 +288,18 @@ impl Server {
             return Err(invalid(&format!("{} bytes in request {id}", body.len())));
         }
         let _thread = self.threads.acquire().await;
-        let status = self
-            .work(order, body)
-            .await
-            .ok_or(ErrorKind::ConnectionAborted)?;
-        Ok(order.response(id, status))
+        let mounts = &self.program.volumes.mounts;
+        mounts.thawed().await;
+        let status = self.work(order, body).await;
+        mounts.thawed().await;
+        Ok(order.response(id, status.ok_or(ErrorKind::ConnectionAborted)?))
     }
 
     /// The status of the response. None: the connection is closed without one.
     async fn work(&self, order: &Order, body: Vec<u8>) -> Option<u16> {
         if let Some(application) = &self.application {
-            let is_done = Box::pin(application.handle(order)).await;
+            let is_done = Box::pin(application.handle(order)).await
+                && self.program.volumes.mounts.sync().await;
             return Some(if is_done { 200 } else { 500 });
         }
         let (program, recorder) = (&self.program, &self.traffic.recorder);
@@ -331,12 +331,12 @@ impl Server {
         {
             return Some(500);
         }
-        if let Some(place) = program.volumes.first().filter(|_| order.is_post) {
-            if !program.data.write(&program.volumes, body.into()) {
+        if order.is_post && !program.volumes.is_empty() {
+            if !program.volumes.store(body.into()).await {
                 return Some(500);
             }
             recorder.sometimes("a task stored a request");
-            recorder.announce(Trigger::Acknowledged, &place.host);
+            recorder.announce(Trigger::Acknowledged, &self.bridge.host);
         }
         Some(200)
     }

@@ -182,6 +182,8 @@ impl ProcessLog {
                 .volumes
                 .iter()
                 .find(|volume| run.volumes.contains(volume))
+                && !other.is_frozen(run.started)
+                && !run.is_frozen(run.started)
             {
                 violations.push(failure!(
                     Writers,
@@ -236,6 +238,21 @@ impl ProcessLog {
             if run.host == host && run.ended.is_none() {
                 run.declared_dead.get_or_insert(now);
             }
+        }
+    }
+
+    pub(super) fn set_frozen(&self, place: usize, is_frozen: bool) {
+        if is_frozen {
+            self.recorder.sometimes("a task was frozen");
+        }
+        let since = &mut self.lock()[place].frozen_since;
+        *since = is_frozen.then_some(since.unwrap_or(self.recorder.now()));
+    }
+
+    /// The device of a replicated volume of `task` has ended.
+    pub(super) fn volume_lost(&self, task: TaskId) {
+        if let Some(place) = self.lock().iter().rposition(|run| run.task == task) {
+            base::sync::lock(&self.launches)[place].has_lost_volume = true;
         }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! A task syncs a record when it starts, when it stops gracefully, and before it acknowledges a
 //! POST. A copy that was made too early lacks the last one. Checks read only what would survive a
-//! power loss, so a missing sync is found without one.
+//! power loss, so a missing sync is found without one. Of a replicated volume, they read what its
+//! device has returned at the last mount, or has flushed since.
 
 #![expect(
     clippy::disallowed_methods,
@@ -10,9 +11,11 @@
     reason = "the files of simulated tasks, which are no part of a node"
 )]
 
+use crate::mounts::TaskMounts;
 use crate::trace::Recorder;
 use crate::traffic::payload;
 use base::sync::lock;
+use base::types::GroupId;
 use bytes::Bytes;
 use scenarios::{Failure, failure};
 use state::ClusterState;
@@ -23,7 +26,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use worker::files::volumes::{FILES, make};
 use worker_protocol::assignment::Assignment;
-use workloads::stacks::volumes::Volumes;
+use workloads::stacks::volumes::{Files, Volumes};
 use workloads::stacks::{EDIT_LABEL, is_own};
 
 /// The file that each write changes in place. Snapshots copy one of this size in two passes.
@@ -35,13 +38,50 @@ const RECORD_BYTES: usize = 1 << 10;
 /// Where a copy of a volume is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Location {
+    /// The writer of a replicated volume.
     pub host: String,
     pub dir: String,
+    pub is_replicated: bool,
 }
 
 impl Location {
     fn files(&self) -> String {
-        format!("worker/volumes/{}/{FILES}", self.dir)
+        let parent = if self.is_replicated {
+            "mounts"
+        } else {
+            "volumes"
+        };
+        format!("worker/{parent}/{}/{FILES}", self.dir)
+    }
+}
+
+/// A durable state of a replicated volume's file system.
+pub(crate) struct Commit {
+    pub(crate) host: String,
+    pub(crate) group: GroupId,
+    pub(crate) number: u64,
+    pub(crate) files: Files,
+}
+
+/// The volumes of one process of a task.
+#[derive(Clone)]
+pub(crate) struct TaskVolumes {
+    data: VolumeData,
+    /// Empty outside of the generated stacks: other tasks have no files, and only sync.
+    places: Vec<Location>,
+    pub(crate) mounts: TaskMounts,
+}
+
+impl TaskVolumes {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.places.is_empty() && self.mounts.is_empty()
+    }
+
+    /// Adds a record to each volume. Returns whether it is durable.
+    pub(crate) async fn store(&self, record: Bytes) -> bool {
+        self.mounts.thawed().await;
+        let is_written = self.data.write(&self.places, record);
+        self.mounts.sync().await && is_written
     }
 }
 
@@ -52,10 +92,14 @@ pub(crate) fn places(state: &ClusterState) -> BTreeMap<String, Location> {
     places
 }
 
-/// Whether the worker of a volume was removed.
+/// Whether the worker of a local volume was removed.
 pub(crate) fn is_orphan(state: &ClusterState, name: &str) -> bool {
     let view = &state.fleet.view;
-    let worker = view.volumes.get(name).and_then(|volume| volume.worker);
+    let worker = view
+        .volumes
+        .get(name)
+        .filter(|volume| !volume.is_replicated)
+        .and_then(|volume| volume.worker);
     worker.is_some_and(|id| !view.workers.contains_key(&id))
 }
 
@@ -65,7 +109,15 @@ fn places_with_orphans(state: &ClusterState) -> BTreeMap<String, Location> {
     let places = own.filter_map(|volume| {
         let host = view.worker_name(volume.worker?);
         let dir = format!("{}.{}", volume.name, volume.copy?);
-        Some((volume.name.clone(), Location { host, dir }))
+        let is_replicated = volume.is_replicated;
+        Some((
+            volume.name.clone(),
+            Location {
+                host,
+                dir,
+                is_replicated,
+            },
+        ))
     });
     places.collect()
 }
@@ -73,13 +125,18 @@ fn places_with_orphans(state: &ClusterState) -> BTreeMap<String, Location> {
 #[derive(Clone)]
 pub struct VolumeData {
     model: Arc<Mutex<Volumes>>,
+    /// The last one of each replicated copy, by directory.
+    commits: Arc<Mutex<BTreeMap<String, Commit>>>,
     recorder: Recorder,
 }
 
 impl VolumeData {
     pub fn new(recorder: Recorder) -> Self {
-        let model = Arc::default();
-        VolumeData { model, recorder }
+        VolumeData {
+            model: Arc::default(),
+            commits: Arc::default(),
+            recorder,
+        }
     }
 
     pub(crate) fn model(&self) -> MutexGuard<'_, Volumes> {
@@ -87,23 +144,85 @@ impl VolumeData {
     }
 
     /// Prepares and checks the volumes of a task that starts on `host`.
-    pub fn open(&self, host: &str, assignment: &Assignment) -> Result<Vec<Location>, String> {
+    pub(crate) fn open(
+        &self,
+        host: &str,
+        assignment: &Assignment,
+        mounts: TaskMounts,
+    ) -> Result<TaskVolumes, String> {
+        let data = self.clone();
         if !assignment.spec.labels.contains_key(EDIT_LABEL) || !is_own(&assignment.spec.name) {
-            return Ok(Vec::new());
+            return Ok(TaskVolumes {
+                data,
+                places: Vec::new(),
+                mounts,
+            });
         }
         let worker = format!("/simdisk/{host}/worker");
         make(worker.as_ref(), assignment).map_err(|error| error.message)?;
         let places = Vec::from_iter(assignment.spec.volumes.iter().map(|mount| Location {
             host: host.to_owned(),
             dir: assignment.volume_dir(&mount.volume),
+            is_replicated: assignment.replicated.contains_key(&mount.volume),
         }));
         places.iter().for_each(|place| self.check(place));
-        self.write(&places, "started".into());
-        Ok(places)
+        if !mounts.is_frozen() {
+            self.write(&places, "started".into());
+            drop(mounts.sync());
+        }
+        Ok(TaskVolumes {
+            data,
+            places,
+            mounts,
+        })
     }
 
-    /// Adds a record to each volume. Returns whether it is durable.
-    pub fn write(&self, places: &[Location], record: Bytes) -> bool {
+    /// A device has read the copy `dir`, which must have all that was flushed before.
+    pub(crate) fn mounted(&self, dir: &str, found: Commit) {
+        self.report(self.model().recover(dir, &found.files));
+        let (host, number) = (found.host.clone(), found.number);
+        let Some(last) = lock(&self.commits).insert(dir.to_owned(), found) else {
+            return;
+        };
+        if last.host != host {
+            self.recorder
+                .sometimes("a replicated volume got another writer");
+        }
+        if number < last.number {
+            self.recorder.fail(failure!(
+                VolumeData,
+                "volume_data_lost: {dir} had commit {}, but {host} finds {number}",
+                last.number
+            ));
+        }
+    }
+
+    /// A device has flushed the first `writes` of the model. Its successor may be further already.
+    pub(crate) fn committed(&self, dir: &str, writes: usize, commit: Commit) {
+        let mut commits = lock(&self.commits);
+        let last = commits.get_mut(dir).expect("the copy is mounted");
+        if commit.number > last.number {
+            if commit.host != last.host {
+                return self.recorder.fail(failure!(
+                    VolumeData,
+                    "volume_data_lost: {} flushes {dir} after {} has mounted it",
+                    commit.host,
+                    last.host
+                ));
+            }
+            *last = commit;
+            self.model().acknowledge(dir, writes);
+        }
+    }
+
+    pub(crate) fn last_commit(&self, group: GroupId) -> Option<u64> {
+        let commits = lock(&self.commits);
+        let found = commits.values().find(|commit| commit.group == group);
+        found.map(|commit| commit.number)
+    }
+
+    /// Replicated volumes still need a sync of their mounts.
+    fn write(&self, places: &[Location], record: Bytes) -> bool {
         let mut is_durable = true;
         for place in places {
             let number = self.model().writes(&place.dir).len() / 2;
@@ -148,12 +267,21 @@ impl VolumeData {
             }
             if before
                 .as_ref()
+                .is_some_and(|before| before.is_replicated != place.is_replicated)
+            {
+                self.recorder.sometimes("a volume was converted");
+            }
+            if before
+                .as_ref()
                 .is_some_and(|before| before.host != place.host)
             {
                 self.recorder.sometimes("a volume moved to another worker");
             }
             let before = before.as_ref().map(|before| &*before.dir);
             self.report(self.model().relocate(name, before, Some(&place.dir)));
+            if place.is_replicated {
+                self.model().replicate(&place.dir);
+            }
             self.check(place);
         }
         for (name, place) in &old {
@@ -163,7 +291,13 @@ impl VolumeData {
     }
 
     pub(crate) fn check(&self, place: &Location) {
-        let found = simdisk::disk(&place.host).durable_tree(&place.files());
+        let found = if place.is_replicated {
+            let commits = lock(&self.commits);
+            let files = commits.get(&place.dir).map(|commit| commit.files.clone());
+            files.unwrap_or_default()
+        } else {
+            simdisk::disk(&place.host).durable_tree(&place.files())
+        };
         self.report(self.model().check(&place.dir, &found));
     }
 
@@ -190,14 +324,14 @@ pub(crate) fn check_deleted(host: &str, state: &ClusterState) -> Result<(), Fail
     Ok(())
 }
 
-/// Syncs a record to each writable volume of a rehearsed task. It has no model.
+/// Syncs a record to each writable local volume of a rehearsed task. It has no model.
 pub(crate) fn append(host: &str, assignment: &Assignment) -> io::Result<()> {
     let worker = format!("/simdisk/{host}/worker");
     let mut writable = assignment
         .spec
         .volumes
         .iter()
-        .filter(|mount| !mount.read_only);
+        .filter(|mount| !mount.read_only && !assignment.replicated.contains_key(&mount.volume));
     let result = writable.try_for_each(|mount| {
         let dir = assignment.volume_dir(&mount.volume);
         let path = format!("{worker}/volumes/{dir}/{FILES}/log");

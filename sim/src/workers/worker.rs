@@ -235,7 +235,15 @@ impl WorkerProcess {
             knobs.worker_drain = Duration::ZERO;
         }
         let proxy = self.machine.programs().map(|programs| programs.proxy(&env));
-        let started = worker::start(env, config, knobs, executor, proxy);
+        let host = crate::mounts::Host {
+            cluster: self.cluster.clone(),
+            machine: self.machine.clone(),
+            name: self.name.clone(),
+            net: Net::new(world.network.driver_of(&self.name, Owner::Worker)),
+        };
+        let mounter = mounter::new(&env, Arc::new(host));
+        let started =
+            worker::start_with_mounter(env, config, knobs, executor, proxy, Some(mounter));
         let reason = match started.await {
             Ok(running) => self.run_until_exit(running).await,
             Err(error) => format!("cannot start: {error}"),

@@ -93,6 +93,7 @@ impl Workload for Services {
             super::check_ready(&state, super::split_force_removed(cluster, &state).1)?;
             super::check_converged(cluster)?;
             self.converged.get_or_insert(cluster.recorder.now());
+            crate::mounts::check_replicas(cluster)?;
             traffic::networks::check_settled(cluster)?;
             traffic::authority::check_renewed(cluster)
         })

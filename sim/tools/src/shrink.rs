@@ -221,6 +221,7 @@ fn length_of(action: &mut Action) -> Option<&mut Span> {
         Action::Crash { down_s, .. }
         | Action::DiskSyncError { down_s, .. }
         | Action::Shutdown { down_s, .. }
+        | Action::StorageCrash { down_s, .. }
         | Action::BitRot { down_s, .. }
         | Action::Wipe { down_s, .. } => Some(down_s),
         Action::Partition { for_s, .. }

@@ -56,7 +56,9 @@ fn writer_pairs(runs: &[TaskProcess], now: Duration) -> Vec<WriterPair<'_>> {
     let mut found = Vec::new();
     for (volume, runs) in of_volume {
         for (run, other, (from, to)) in overlaps(&runs, now) {
-            found.push((volume, run, other, (from, to)));
+            if !run.is_frozen(from) && !other.is_frozen(from) {
+                found.push((volume, run, other, (from, to)));
+            }
         }
     }
     found
@@ -201,6 +203,7 @@ mod tests {
             ready_after: Duration::ZERO,
             stop_requested: None,
             declared_dead: None,
+            frozen_since: None,
             ended: to.map(Duration::from_secs),
             reason: String::new(),
         }
@@ -229,6 +232,15 @@ mod tests {
             1,
             "the removal by force came later"
         );
+    }
+
+    #[test]
+    fn a_writer_must_be_frozen_before_its_successor_starts() {
+        let mut both = [run(1, "w1", 0, None), run(2, "w2", 50, None)];
+        for (frozen_s, conflicts) in [(49, 0), (51, 1)] {
+            both[0].frozen_since = Some(Duration::from_secs(frozen_s));
+            assert_eq!(writer_conflicts(&both, NOW).len(), conflicts);
+        }
     }
 
     #[test]

@@ -275,8 +275,8 @@ fn check_restart((run, launch): &Process, all: &[Process]) -> Result<(), Failure
         if clock_ms_max(new.started - old.started) >= policy.window_ms {
             restarts = 0;
         }
-        // A process that has stopped with its worker starts again at once.
-        if old_launch.worker_start == new_launch.worker_start {
+        // A process that has stopped with its worker or its volume starts again at once.
+        if old_launch.worker_start == new_launch.worker_start && !old_launch.has_lost_volume {
             let waited = new.started.saturating_sub(old.ended.unwrap_or_default());
             let delay_ms = (policy.delay_ms << restarts.min(20)).min(policy.delay_max_ms);
             restarts += 1;

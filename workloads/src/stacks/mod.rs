@@ -17,6 +17,7 @@ use crate::swarm::{Scale, Swarm};
 use definition::{FEATURES, Feature};
 use rand::Rng;
 use rand::seq::IteratorRandom;
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The names of the stacks. Both have a `db`, which must not be mixed up.
@@ -30,6 +31,15 @@ pub const SECRET_MARK: &str = "clear.text.of.";
 pub fn is_own(name: &str) -> bool {
     name.split_once('-')
         .is_some_and(|(stack, _)| STACKS.contains(&stack))
+}
+
+/// How the operator has chosen where the volumes of a stack are stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Replication {
+    /// `apply --replicate-volumes`.
+    Flag,
+    /// `x-replicated` on each volume.
+    Key(bool),
 }
 
 /// The operator's files, with their history.
@@ -46,6 +56,8 @@ pub struct Stacks {
     pub passwords: BTreeMap<u64, String>,
     /// Services whose tasks the operator has given a reason to stop.
     pub disturbed: BTreeSet<String>,
+    /// By stack. The others have local volumes.
+    pub replication: BTreeMap<&'static str, Replication>,
 }
 
 impl Stacks {
@@ -59,6 +71,7 @@ impl Stacks {
             edits: 0,
             passwords: BTreeMap::new(),
             disturbed: BTreeSet::new(),
+            replication: BTreeMap::new(),
         };
         let share = [0.14, 0.35, 0.55][scale as usize];
         for stack in &STACKS[..1 + usize::from(rng.random_bool(share))] {
@@ -122,6 +135,25 @@ impl Stacks {
         Some(replicas)
     }
 
+    pub fn is_replicated(&self, stack: &str) -> bool {
+        matches!(
+            self.replication.get(stack),
+            Some(Replication::Flag | Replication::Key(true))
+        )
+    }
+
+    /// Makes the local volumes of `stack` replicated, or the reverse.
+    pub fn convert(&mut self, stack: &'static str, rng: &mut impl Rng) {
+        let choice = if self.is_replicated(stack) {
+            Replication::Key(false)
+        } else if rng.random_bool(0.7) {
+            Replication::Flag
+        } else {
+            Replication::Key(true)
+        };
+        self.replication.insert(stack, choice);
+    }
+
     pub fn disturb_all(&mut self) {
         self.disturbed.extend(self.wanted.keys().cloned());
     }
@@ -146,7 +178,13 @@ impl Stacks {
         let mut text = format!("name: {stack}\nservices:\n");
         text.extend(services().map(Definition::yaml));
         text += "networks: {back: {}, edge: {external: true}}\n";
-        text += "volumes: {data: {}, uploads: {}, shard: {x-per-replica: true}}\n";
+        let mut volumes = json!({ "data": {}, "uploads": {}, "shard": { "x-per-replica": true } });
+        if let Some(Replication::Key(value)) = self.replication.get(stack) {
+            for name in ["data", "uploads", "shard"] {
+                volumes[name]["x-replicated"] = json!(value);
+            }
+        }
+        text += &format!("volumes: {volumes}\n");
         text += &format!("secrets: {{{PASSWORD}: {{external: true}}}}\n");
         let configs = services().filter_map(|service| {
             let (name, content) = (service.role.name(), service.config.as_ref()?);

@@ -2,6 +2,7 @@
 //!
 //! A copy is a directory `NAME.ID` on one worker. A move makes a new copy with all writes of the
 //! old one. An export is a prefix of the writes, and its import rewinds the volume to that prefix.
+//! A replicated copy is on several workers, and a new mount of it may lack unacknowledged writes.
 
 use bytes::Bytes;
 use scenarios::{Failure, failure};
@@ -16,6 +17,8 @@ pub type Write = (String, Option<Bytes>);
 pub struct Volumes {
     /// By directory.
     copies: BTreeMap<String, Vec<Write>>,
+    /// How many writes of each replicated copy are acknowledged. A local write takes no time.
+    acknowledged: BTreeMap<String, usize>,
     /// Directories whose files were copied to their successors.
     moved: BTreeSet<String>,
     /// Volumes that the operator has tried to remove.
@@ -90,9 +93,40 @@ impl Volumes {
         self.copies.get(dir).map_or(&[], Vec::as_slice)
     }
 
-    /// Checks that `found` is the result of all writes to `dir`, and of nothing else.
+    /// `dir` is the current copy of a replicated volume, and must have its writes so far.
+    pub fn replicate(&mut self, dir: &str) {
+        let count = self.acknowledged(dir);
+        self.acknowledged.insert(dir.to_owned(), count);
+    }
+
+    /// The first `count` writes to a replicated copy are durable.
+    pub fn acknowledge(&mut self, dir: &str, count: usize) {
+        if let Some(known) = self.acknowledged.get_mut(dir) {
+            *known = count.max(*known);
+        }
+    }
+
+    pub fn acknowledged(&self, dir: &str) -> usize {
+        let count = self.acknowledged.get(dir).copied();
+        count.unwrap_or(self.writes(dir).len())
+    }
+
+    /// A new mount of `dir` shows which of the unacknowledged writes have survived.
+    pub fn recover(&mut self, dir: &str, found: &Files) -> Result<(), Failure> {
+        let Some(&count) = self.acknowledged.get(dir) else {
+            return Ok(());
+        };
+        if let Some(writes) = self.exported(dir, count, found) {
+            self.acknowledge(dir, writes.len());
+            self.copies.insert(dir.to_owned(), writes);
+        }
+        self.check(dir, found)
+    }
+
+    /// Checks that `found` is the result of all acknowledged writes to `dir`, and of nothing else.
     pub fn check(&self, dir: &str, found: &Files) -> Result<(), Failure> {
-        difference(self.writes(dir), found).map_or(Ok(()), |path| {
+        let writes = &self.writes(dir)[..self.acknowledged(dir)];
+        difference(writes, found).map_or(Ok(()), |path| {
             let bytes = found.get(path).map(Vec::len);
             Err(failure!(
                 VolumeData,
@@ -142,5 +176,22 @@ mod tests {
         assert!(volumes.check("v.2", &files("old")).is_err());
         assert!(volumes.write("v.1", write("late")).is_err());
         assert!(volumes.relocate("v", Some("v.2"), None).is_err());
+    }
+
+    #[test]
+    fn a_new_mount_may_lack_only_unacknowledged_writes() {
+        let files = |text: &str| Files::from([("a".to_owned(), text.into())]);
+        let mut volumes = Volumes::default();
+        volumes.relocate("v", None, Some("v.1")).unwrap();
+        volumes.replicate("v.1");
+        for text in ["1", "2", "3", "4"] {
+            volumes
+                .write("v.1", ("a".to_owned(), Some(text.into())))
+                .unwrap();
+        }
+        volumes.acknowledge("v.1", 2);
+        for (text, is_right) in [("1", false), ("3", true), ("2", false), ("4", false)] {
+            assert_eq!(volumes.recover("v.1", &files(text)).is_ok(), is_right);
+        }
     }
 }

@@ -128,7 +128,9 @@ impl Executor for SimExecutor {
             if let Err(failure) = state_file::check_start(&machine.host, assignment.task, attempt) {
                 machine.process_log.fail(failure);
             }
-            let volumes = machine.process_log.volumes.open(&machine.host, &assignment);
+            let data = &machine.process_log.volumes;
+            let mounts = machine.mounts.of_task(&assignment);
+            let volumes = mounts.and_then(|mounts| data.open(&machine.host, &assignment, mounts));
             let volumes = volumes.map_err(|error| temporary_error(&error))?;
             machine
                 .process_log

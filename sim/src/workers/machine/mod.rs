@@ -15,8 +15,9 @@ mod executor;
 pub use executor::SimExecutor;
 
 use super::process_log::ProcessLog;
-use super::volume_data::Location;
+use super::volume_data::TaskVolumes;
 use crate::cluster::Cluster;
+use crate::mounts::Mounts;
 use crate::traffic::{Program, Programs};
 use base::types::TaskId;
 use madsim::runtime::NodeHandle;
@@ -60,6 +61,7 @@ struct MachineState {
     process_log: ProcessLog,
     /// Only in runs with callers.
     programs: Option<Programs>,
+    mounts: Mounts,
     table: Mutex<ProcessTable>,
 }
 
@@ -101,7 +103,7 @@ struct Process {
     is_job: bool,
     /// Its index in the process log.
     log_index: usize,
-    volumes: Vec<Location>,
+    volumes: TaskVolumes,
     /// Its exit status, once it has exited.
     ended: watch::Sender<Option<Exit>>,
 }
@@ -113,6 +115,7 @@ impl Machine {
             host: host.to_owned(),
             programs: Programs::of(cluster, host, &home),
             madsim_node: home,
+            mounts: Mounts::default(),
             process_log: cluster.process_log.clone(),
             table: Mutex::new(ProcessTable {
                 rng,
@@ -192,6 +195,29 @@ impl Machine {
         }
     }
 
+    pub(crate) fn mounts(&self) -> &Mounts {
+        &self.0.mounts
+    }
+
+    pub(crate) fn node(&self) -> &NodeHandle {
+        &self.0.madsim_node
+    }
+
+    /// Whether a process has this copy of a replicated volume.
+    pub(crate) fn uses_mount(&self, dir: &str) -> bool {
+        let table = self.table();
+        let mut processes = table.processes.values();
+        processes.any(|process| process.volumes.mounts.contains(dir))
+    }
+
+    /// A device has frozen or thawed its tasks.
+    pub(crate) fn record_frozen_tasks(&self) {
+        for process in self.table().processes.values() {
+            let is_frozen = process.volumes.mounts.is_frozen();
+            self.0.process_log.set_frozen(process.log_index, is_frozen);
+        }
+    }
+
     pub fn programs(&self) -> Option<&Programs> {
         self.0.programs.as_ref()
     }
@@ -207,12 +233,22 @@ impl Machine {
 
     /// Kills the processes of a task.
     pub fn crash_task(&self, task: TaskId) {
+        self.kill_task(task, "crashed");
+    }
+
+    /// The same because the device of one of its volumes has ended.
+    pub(crate) fn fence_task(&self, task: TaskId) {
+        self.0.process_log.volume_lost(task);
+        self.kill_task(task, "its volume is gone");
+    }
+
+    fn kill_task(&self, task: TaskId, why: &str) {
         let mut numbers = Vec::new();
         for (number, process) in &self.table().processes {
             numbers.extend((process.task == task).then_some(*number));
         }
         for number in numbers {
-            self.end_process(number, KILLED, "crashed");
+            self.end_process(number, KILLED, why);
         }
     }
 
@@ -238,6 +274,7 @@ impl Machine {
         for number in all {
             self.end_process(number, Exit::UNKNOWN, "the machine lost power");
         }
+        self.mounts().power_lost();
     }
 
     /// Makes the executor fail until `end`.
@@ -274,8 +311,22 @@ impl Machine {
         let machine = self.clone();
         drop(self.0.madsim_node.spawn(async move {
             madsim::time::sleep(after).await;
+            if exit != KILLED {
+                machine.prepare_exit(number, why == STOPPED).await;
+            }
             machine.end_process(number, exit, why);
         }));
+    }
+
+    /// A frozen process cannot exit by itself. A graceful stop writes a last record.
+    async fn prepare_exit(&self, number: u64, is_graceful: bool) {
+        let volumes = || Some(self.table().processes.get(&number)?.volumes.clone());
+        if let Some(volumes) = volumes() {
+            volumes.mounts.thawed().await;
+        }
+        if let Some(volumes) = volumes().filter(|_| is_graceful) {
+            volumes.store(bytes::Bytes::new()).await;
+        }
     }
 
     /// Ends a process, unless it has ended already.
@@ -296,12 +347,6 @@ impl Machine {
             }
         }
         drop(table);
-        if why == STOPPED {
-            self.0
-                .process_log
-                .volumes
-                .write(&process.volumes, bytes::Bytes::new());
-        }
         self.0.process_log.process_ended(process.log_index, why);
         process.ended.send_replace(Some(exit));
     }
@@ -313,7 +358,7 @@ impl Machine {
         attempt: u32,
         behaviour: Behaviour,
         parent: u64,
-        volumes: Vec<Location>,
+        volumes: TaskVolumes,
         secrets: &[SecretFile],
     ) -> ProcessHandle {
         let secrets = secrets.iter().map(|file| {
@@ -348,6 +393,7 @@ impl Machine {
             },
             stop_requested: None,
             declared_dead: None,
+            frozen_since: volumes.mounts.is_frozen().then_some(from),
             ended: None,
             reason: String::new(),
         };
@@ -381,7 +427,6 @@ impl Machine {
                 attempt,
                 behaviour: process.behaviour.clone(),
                 volumes: process.volumes.clone(),
-                data: self.0.process_log.volumes.clone(),
             };
             programs.serve(program, ended);
         }

@@ -1,0 +1,63 @@
+//! Faults of replicated volumes.
+
+use super::Faults;
+use crate::mounts::STORAGE_DIR;
+use rand::Rng;
+use scenarios::StorageCrash;
+use simdisk::{Damage, disk};
+use std::time::Duration;
+
+const IMAGES: &str = "/volume/image";
+
+impl Faults {
+    pub(super) async fn crash_storage(
+        &self,
+        names: Vec<String>,
+        how: StorageCrash,
+        down: Duration,
+    ) {
+        let recorder = &self.cluster.recorder;
+        for name in names {
+            let Some(machine) = self.cluster.machine(&name) else {
+                continue;
+            };
+            let has_ended = match how {
+                StorageCrash::Stop => machine.mounts().stop_storage(down).await,
+                StorageCrash::Kill | StorageCrash::Wipe => machine.mounts().kill_storage(down),
+            };
+            if has_ended {
+                self.log(&name, format!("its storage process ENDS ({how:?})"));
+                recorder.sometimes("a storage process crashed");
+            }
+            if how == StorageCrash::Wipe && disk(&name).damage(STORAGE_DIR, Damage::Remove) {
+                self.log(&name, "LOSES its replicas".to_owned());
+                recorder.sometimes("a machine lost its replicas");
+            }
+        }
+        madsim::time::sleep(down).await;
+    }
+
+    pub(super) fn crash_devices(&self, names: Vec<String>) {
+        for machine in names.iter().filter_map(|name| self.cluster.machine(name)) {
+            if machine.mounts().kill_device(&mut self.fork_rng()) {
+                self.cluster.recorder.sometimes("a device process crashed");
+            }
+        }
+    }
+
+    pub(super) fn corrupt_replicas(&self, names: Vec<String>) {
+        for name in names {
+            let mut rng = simdisk::Rng::new(self.with_rng(|rng| rng.random()));
+            let found = if self.with_rng(|rng| rng.random_bool(0.3)) {
+                disk(&name).make_page_unreadable(IMAGES, &mut rng)
+            } else {
+                let flipped = disk(&name).flip_bit(IMAGES, &mut rng);
+                flipped.map(|bit| (bit.path, bit.offset))
+            };
+            if let Some((path, offset)) = found {
+                self.log(&name, format!("{path} is CORRUPT at byte {offset}"));
+                self.cluster.recorder.sometimes("a replica was corrupted");
+            }
+        }
+    }
+}
