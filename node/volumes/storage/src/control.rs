@@ -14,18 +14,14 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// The longest wait of [`changed`].
-pub const CHANGE_WAIT: Duration = Duration::from_secs(5);
 const FRAME_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Request {
     Sync(Option<DesiredState>),
-    Changed,
     CopyImages(Vec<GroupId>),
     Stop,
 }
@@ -36,12 +32,6 @@ pub async fn sync(
     desired: Option<&DesiredState>,
 ) -> Result<StorageReport, Error> {
     call(stream, &Request::Sync(desired.cloned())).await
-}
-
-/// Returns the report when it differs from the last one on this stream in more than progress, or
-/// after [`CHANGE_WAIT`].
-pub async fn changed(stream: &mut Stream) -> Result<StorageReport, Error> {
-    call(stream, &Request::Changed).await
 }
 
 /// Copies local replicas to plain images of one moment, and returns their paths in the order of
@@ -74,7 +64,6 @@ pub(crate) async fn serve(context: Arc<Context>, mut stream: Stream) {
 }
 
 async fn handle(context: &Arc<Context>, stream: &mut Stream) -> io::Result<()> {
-    let mut last = StorageReport::default();
     let mut kept: Option<images::Images> = None;
     loop {
         match read_frame::<Request>(stream).await? {
@@ -83,14 +72,7 @@ async fn handle(context: &Arc<Context>, stream: &mut Stream) -> io::Result<()> {
                 if has_changed {
                     context.received.send_replace(new);
                 }
-                last = report(context).await;
-                respond(stream, Ok(&last)).await?;
-            }
-            Request::Changed => {
-                let due = until_due(context, &last);
-                context.env.clock.timeout(CHANGE_WAIT, due).await.ok();
-                last = report(context).await;
-                respond(stream, Ok(&last)).await?;
+                respond(stream, Ok(report(context).await)).await?;
             }
             Request::CopyImages(groups) => {
                 drop(kept.take());
@@ -114,12 +96,6 @@ async fn report(context: &Context) -> StorageReport {
     let mut has_started = context.has_started.subscribe();
     has_started.wait_for(|has_started| *has_started).await.ok();
     context.report.borrow().clone()
-}
-
-async fn until_due(context: &Context, last: &StorageReport) {
-    let mut reports = context.report.subscribe();
-    let is_due = |report: &StorageReport| report.due_after(last) == Some(Duration::ZERO);
-    reports.wait_for(is_due).await.ok();
 }
 
 async fn respond<T: Serialize>(stream: &mut Stream, result: Result<T, Error>) -> io::Result<()> {

@@ -191,15 +191,14 @@ impl Monitor {
     }
 
     fn report(&self, group: &Group, raft: &GroupStatus, image: &Status) {
-        self.context.report.send_if_modified(|report| {
+        self.context.report.send_modify(|report| {
             let Some(own) = report
                 .replicas
                 .iter_mut()
                 .find(|own| own.group == raft.group)
             else {
-                return false;
+                return;
             };
-            let before = own.clone();
             own.state = self.state;
             own.version = group.version;
             own.is_leader = raft.is_confirmed;
@@ -220,7 +219,6 @@ impl Monitor {
             own.rebuilt_percent = image.resync.map_or(0, |progress| {
                 (progress.done_bytes * 100 / progress.total_bytes.max(1)).min(100) as u8
             });
-            *own != before
         });
     }
 

@@ -126,9 +126,8 @@ impl Reconciler {
             .run(move || (store::disk_space(&dir), std::fs::read(file)));
         let Ok((space, pem)) = job.await else { return };
         if let Ok(space) = space {
-            self.context.report.send_if_modified(|report| {
+            self.context.report.send_modify(|report| {
                 (report.disk_bytes, report.disk_free_bytes) = (space.size, space.free);
-                false // Nobody waits for it.
             });
         }
         let Ok(pem) = pem else { return };
@@ -173,14 +172,10 @@ impl Reconciler {
         let deleting = durable.deleting.iter().map(|id| (*id, 0));
         let versions: BTreeMap<GroupId, u64> = deleting.chain(versions).collect();
         let now = context.env.clock.now();
-        context.report.send_if_modified(|report| {
-            let before = report.clone();
-            report.replicas.clear();
+        context.report.send_modify(|report| {
+            let before = std::mem::take(&mut report.replicas);
             for (&group, &version) in &versions {
-                let known = before
-                    .replicas
-                    .iter()
-                    .find(|replica| replica.group == group);
+                let known = before.iter().find(|replica| replica.group == group);
                 let known = known.filter(|_| context.replica(group).is_some());
                 let mut replica = ReplicaReport {
                     group,
@@ -198,7 +193,6 @@ impl Reconciler {
                 report.replicas.push(replica);
             }
             report.discarded = &durable.desired.discard - &durable.deleting;
-            *report != before
         });
     }
 
