@@ -47,13 +47,18 @@ impl StorageProcess {
         let (env, disk) = (host.env(Owner::Storage), simdisk::disk(&host.name));
         disk.add_owner(DIR);
         disk.release(DIR);
+        let address = if host.cluster.plan.machines {
+            host.cluster.address_of(&host.name).to_string()
+        } else {
+            host.name.clone()
+        };
         let setup = storage::Setup {
             knobs: host.cluster.plan.knobs.clone(),
             profile: base::knobs::Profile::Edge,
             name: host.name.clone(),
             dir: format!("/simdisk/{}/{DIR}", host.name).into(),
             credentials_dir: format!("/simdisk/{}/worker", host.name).into(),
-            peers: env.net.listen(&format!("0.0.0.0:{PEER_PORT}")).await?,
+            peers: env.net.listen(&format!("{address}:{PEER_PORT}")).await?,
             devices: env.net.listen(DEVICES_ADDRESS).await?,
             control: env.net.listen(CONTROL_ADDRESS).await?,
             env,

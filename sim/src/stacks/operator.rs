@@ -355,7 +355,7 @@ impl Operator {
     }
 
     /// Runs the CLI. Returns its output if it fails.
-    pub(super) async fn command(&self, line: &str, input: String) -> Option<String> {
+    async fn command(&self, line: &str, input: String) -> Option<String> {
         let line = format!("{line} --timeout 1500ms --wait-timeout 1500ms");
         let (code, output) = operator::run_with_input(&self.cluster, &line, input.into()).await;
         let recorder = &self.cluster.recorder;

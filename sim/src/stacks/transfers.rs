@@ -237,11 +237,8 @@ impl Operator {
             self.cluster
                 .recorder
                 .sometimes("a lone replica was promoted");
-            self.command(
-                &format!("volume promote {name} --lose-writes"),
-                String::new(),
-            )
-            .await;
+            let line = format!("volume promote {name} --lose-writes");
+            crate::cluster::operator::run(&self.cluster, &line).await;
         }
     }
 
