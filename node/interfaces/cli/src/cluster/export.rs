@@ -55,13 +55,19 @@ pub(crate) async fn run(remote: &Remote, context: &Context) -> Result<CommandOut
     blueprint.settings.floating_ip = movable
         .filter_map(|ip| ip.holder)
         .find(|name| has_worker(&blueprint, name));
+    let mut services = remote.list(Call::<ListServices>::new()).await?.0.services;
     for volume in remote.list(Call::<ListVolumes>::new()).await?.0.volumes {
+        // A conversion changes the volume, but not the services that mount it.
+        for mount in services.iter_mut().flat_map(|info| &mut info.spec.volumes) {
+            if volume.copy.is_some() && mount.of_slot(1).volume == volume.name {
+                mount.replicated = volume.replication.is_some();
+            }
+        }
         let machine = volume.node.filter(|name| has_worker(&blueprint, name));
         blueprint
             .volumes
             .extend(machine.map(|name| (volume.name, name)));
     }
-    let services = remote.list(Call::<ListServices>::new()).await?.0.services;
     let tasks = remote.list(Call::<ListTasks>::new()).await?.0.tasks;
     let mut graph = Graph::new(services.iter().map(|info| &info.spec));
     let traffic = remote.call(Call::<ShowTraffic>::new()).await?.0;
