@@ -244,7 +244,7 @@ pub enum Checker {
     /// A flushed write is on two disks.
     BlockDurability,
     /// A volume's writer has no lease once its successor has attached.
-    VolumeLease,
+    WriterLease,
     /// Exactly one machine ends up with the floating IP, which moves only for a reason.
     FloatingIp,
     /// A rollout stops no task before the image of its replacement is pulled.
@@ -357,7 +357,7 @@ impl Checker {
             Checker::Webhooks => "webhook notifications",
             Checker::BlockHistory => "block histories",
             Checker::BlockDurability => "flushes on two disks",
-            Checker::VolumeLease => "one lease per volume",
+            Checker::WriterLease => "one lease per volume",
             Checker::FloatingIp => "one holder of the floating IP",
             Checker::Prepared => "prepared before the stop",
             Checker::ImageCopies => "copies of images",

@@ -43,7 +43,7 @@ pub(super) static VOLUME_BUGS: [Bug; 3] = [
         injected_how: "writer: an expired lease counts as held",
         injection: Injection::Volume(VolumeBug::IgnoredExpiry),
         scenarios: &["short-volumes"],
-        checkers: &[Checker::VolumeLease],
+        checkers: &[Checker::WriterLease],
         crash_mode: None,
     },
 ];

@@ -50,7 +50,7 @@ impl Model {
             let lease = *older.borrow();
             if lease == Lease::Held || (ignores_expiry && lease == Lease::Expired) {
                 return Err(failure!(
-                    VolumeLease,
+                    WriterLease,
                     "two_leases: a writer outlasts the next attach"
                 ));
             }
