@@ -1,5 +1,10 @@
 //! The production device under a simulated kernel, in place of the crate `kernel-device`.
 
+#![expect(
+    clippy::disallowed_types,
+    reason = "each `OnceLock` belongs to one process"
+)]
+
 use super::Host;
 use super::file_system::{FileSystem, PageCache};
 use super::storage_process::DEVICES_ADDRESS;
