@@ -273,6 +273,11 @@ fn check(shared: &Shared, caller: &Caller, hello: &Hello) -> Result<Purpose, Rej
     let purpose = Purpose::try_from(hello.purpose)
         .map_err(|_| Reject::new(Reason::BadGreeting, "unknown connection purpose"))?;
     let worker = shared.policy.worker_of(hello.sender());
+    if worker.is_none() && shared.policy.is_for_workers() {
+        // This is normal: workers learn of each other at slightly different times.
+        let text = "this storage process does not know the caller yet";
+        return Err(Reject::new(Reason::NotReady, text));
+    }
     let proven = shared.security.check_member(caller, hello.sender(), worker);
     // It may be a member of an older cluster that has no certificates.
     proven.inspect_err(|_| shared.policy.note_caller(hello))?;

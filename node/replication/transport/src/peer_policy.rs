@@ -43,8 +43,8 @@ struct Known {
     /// Members of other clusters that tried to connect to this node, also before it belonged to a
     /// cluster: names by peer address.
     callers: BTreeMap<String, String>,
-    /// The workers of members that are storage processes. All other members are managers.
-    workers: BTreeMap<NodeId, WorkerId>,
+    /// The worker of each member, in a storage process. None on a manager.
+    workers: Option<BTreeMap<NodeId, WorkerId>>,
 }
 
 impl Known {
@@ -89,11 +89,15 @@ impl PeerPolicy {
 
     /// Names the members that prove their identity with the certificate of a worker.
     pub fn set_workers(&self, workers: BTreeMap<NodeId, WorkerId>) {
-        self.known().workers = workers;
+        self.known().workers = Some(workers);
     }
 
     pub(super) fn worker_of(&self, id: NodeId) -> Option<WorkerId> {
-        self.known().workers.get(&id).copied()
+        self.known().workers.as_ref()?.get(&id).copied()
+    }
+
+    pub(super) fn is_for_workers(&self) -> bool {
+        self.known().workers.is_some()
     }
 
     /// Resets everything to the state of a new node.

@@ -51,6 +51,7 @@ impl PeerAccess {
     pub(crate) fn new(env: &Env, me: Identity) -> Self {
         let policy = Arc::new(PeerPolicy::default());
         policy.set_identity(me);
+        policy.set_workers(BTreeMap::new());
         let cluster = Arc::new(Mutex::new(ClusterId(0)));
         let own = Arc::clone(&cluster);
         let is_foreign = move |peer: &identity::Peer| peer.identity.cluster != *lock(&own);
