@@ -83,6 +83,8 @@ class Database:
         self.numbers, self.acknowledged, self.errors = itertools.count(1), [], []
         # Rows that were read must stay, even if their commit had no response.
         self.seen = set()
+        # The writer then pauses. With SQLite's rollback journal, it would starve the reader.
+        self.is_verifying = False
 
     def install(self):
         """Can be repeated."""
@@ -109,6 +111,8 @@ class Database:
             try:
                 with self.connect(timeout) as query:
                     while not stop.wait(0.005):
+                        if self.is_verifying:
+                            continue
                         number = next(self.numbers)
                         query(f"begin; insert into commits values ({number}, '{value_of(number)}');"
                               f"update counters set total = total + 1 where id = {number % COUNTERS}; commit;")
@@ -121,11 +125,14 @@ class Database:
         end = time.monotonic() + seconds
         while True:
             try:
+                self.is_verifying = True
                 return self.verify_once(seconds)
             except Unavailable:
                 if time.monotonic() > end:
                     raise
                 time.sleep(0.5)
+            finally:
+                self.is_verifying = False
 
     def verify_once(self, seconds):
         expected = self.seen | set(self.acknowledged)
@@ -148,7 +155,7 @@ class Database:
     def connect(self, timeout):
         """Yields a function that runs statements, and returns the words of their output."""
 
-        def query(statements):
+        def query(statements, timeout=timeout):
             output, end = bytearray(), b"end-of-output\n"
             with contextlib.suppress(BrokenPipeError):
                 client.stdin.write(f"{statements} select 'end-of-output';\n".encode())
@@ -164,7 +171,7 @@ class Database:
                               stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
                               env=os.environ | {"PGOPTIONS": "-c client_min_messages=warning", "LC_ALL": "C"}) as client:
             try:
-                query(self.settings)
+                query(self.settings, max(5, timeout / 10))
                 yield query
             finally:
                 client.kill()
