@@ -147,7 +147,7 @@ def test_a_volume_is_converted_and_back(cluster):
 
 def test_a_backup_pauses_nobody_and_is_restored_into_replicas(cluster):
     counting = "while sleep 0.05; do for v in a b; do echo >> /$$v/count; sync /$$v/count; done; done"
-    machine = deploy(cluster, command=["sh", "-c", counting], stop_signal="SIGKILL", **{"x-backup": True})
+    machine = deploy(cluster, command=["sh", "-c", counting], stop_grace_period="1s", **{"x-backup": True})
     inside(machine, "echo unsynced > /b/file")
     cluster.cli("backup key")
     assert "paused" not in cluster.cli("backup create --storage backups")
