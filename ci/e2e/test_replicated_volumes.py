@@ -1,6 +1,7 @@
 """Replicated volumes on a real kernel: mounts, fencing, handovers, conversion and backups."""
 
 import json
+import signal
 import time
 from pathlib import Path
 
@@ -131,6 +132,17 @@ def test_a_task_without_a_quorum_waits_and_goes_on(cluster):
     expect_starts(machine, 1)
 
 
+def test_a_task_that_is_blocked_on_its_volume_can_be_stopped(cluster):
+    writing = "while :; do echo >> /a/count; sync /a/count; done"
+    machine = deploy(cluster, command=["sh", "-c", writing], stop_grace_period="1s")
+    for other in cluster:
+        if other is not machine:
+            other.kill("run-storage", signal.SIGSTOP)
+    cluster.cli("service ps s-app --output json", "quorum", 30)
+    cluster.cli("service scale s-app=0")
+    cluster.cli("events", "task.stopped", 20)
+
+
 def test_a_volume_is_converted_and_back(cluster):
     machine = deploy(cluster, flags="")
     inside(machine, "cd /b; head -c 3000000 /dev/urandom > file; ln file hard; ln -s file soft; truncate -s 9M holes")
@@ -155,7 +167,7 @@ def test_a_backup_pauses_nobody_and_is_restored_into_replicas(cluster):
     assert Path("a/count").stat().st_size - Path("b/count").stat().st_size in (0, 1)
     until("the images are unmounted", lambda: not list(machine.data.glob("worker/exports/*")))
     inside(machine, "rm /b/file")
-    cluster.cli("backup restore-volumes --storage backups --replace", "s-b: restored")
+    cluster.cli("backup restore-volumes --storage backups --volume s-b --replace", "s-b: restored")
     inside(machine, 'grep "^/dev/loop.* /b " /proc/mounts; cat /b/file', "unsynced", 60)
     cluster.cli("service scale s-app=0")
     until("the volumes are unmounted", lambda: not any(other.pids("run-device") for other in cluster))

@@ -156,6 +156,7 @@ impl Supervisor {
     fn withdraw(&self, table: &mut Table, lingers: bool) -> bool {
         let name = &self.name;
         let must_go = table.is_closed
+            || table.blocks_stop(name)
             || table.wanted(name).is_none() && !lingers
             || table.is_outdated(name) && !table.has_processes(name);
         if must_go {
@@ -167,7 +168,7 @@ impl Supervisor {
     /// Only the abort that follows is needed for safety. This spares the next writer the lease.
     async fn detach(&self, device: &Arc<dyn Device>) {
         if self.mounts.table.borrow().has_processes(&self.name) {
-            return; // A task has survived the shutdown, so the lease must run out.
+            return; // A task has survived its kill, so the lease must run out.
         }
         match self.unless_stuck(device.detach()).await {
             Ok(()) => tracing::debug!(volume = self.name, "detached"),

@@ -33,6 +33,8 @@ pub(super) struct User {
     pub(super) service: ServiceId,
     pub(super) volumes: BTreeMap<String, Attachment>,
     has_process: bool,
+    /// Whether it must end, and only blocked I/O can keep it from that.
+    is_overdue: bool,
     /// Whether it starts no further attempt.
     pub(super) is_leaving: bool,
 }
@@ -62,6 +64,7 @@ impl User {
             service: assignment.service,
             volumes: volumes.collect(),
             has_process,
+            is_overdue: is_leaving && task.is_beyond_signals(),
             is_leaving,
         };
         Some((assignment.task, user))
@@ -94,6 +97,15 @@ impl Table {
 
     pub(super) fn has_processes(&self, name: &str) -> bool {
         self.tasks(name).iter().any(|id| self.users[id].has_process)
+    }
+
+    /// A process that waits for I/O survives SIGKILL. If the quorum never returns, only an abort
+    /// lets its task end, and the volume be restored or removed.
+    pub(super) fn blocks_stop(&self, name: &str) -> bool {
+        let may_abort = |id: &TaskId| self.users[id].is_overdue || !self.users[id].has_process;
+        self.device(name).map(state_of) == Some(DeviceState::Frozen)
+            && self.has_processes(name)
+            && self.tasks(name).iter().all(may_abort)
     }
 
     pub(super) fn device(&self, name: &str) -> Option<&Arc<dyn Device>> {

@@ -283,6 +283,14 @@ impl Task {
         self.must_stop() || self.is_shutting_down || self.phase == Phase::Done
     }
 
+    /// Whether signals can do no more: its process was killed, or its start has not returned.
+    pub(crate) fn is_beyond_signals(&self) -> bool {
+        matches!(
+            self.phase,
+            Phase::Stopping { killed: true, .. } | Phase::Stopping { handle: None, .. }
+        )
+    }
+
     pub(crate) fn has_lost_mount(&self) -> bool {
         matches!(self.volumes, VolumeState::Unmounted(_))
     }
