@@ -122,11 +122,23 @@ fn inject(run: &mut Run, fault: Active, volume: usize) -> Option<()> {
         VolumeFault::PowerLoss => run.cut_power(machine),
         // One stays down, so the others must have all flushed writes.
         VolumeFault::PowerLossOfAll => (0..run.machines.len()).for_each(|each| run.cut_power(each)),
-        VolumeFault::PowerLossInCall => disk.inject(Rule {
-            path: one_of(&["", "volume/"], &mut run.rng)?.to_owned(),
-            times: 1,
-            ..Rule::sometimes(Fault::Crash(one_of(&CrashMode::ALL, &mut run.rng)?), 50_000)
-        }),
+        VolumeFault::PowerLossInCall => {
+            // An interrupted write may end within a sector. Images must survive that, but the log's
+            // format assumes that sectors are atomic.
+            let calls = [
+                (Some(OpKind::Sync), ""),
+                (Some(OpKind::Name), ""),
+                (None, "volume/"),
+            ];
+            let (kind, path) = one_of(&calls, &mut run.rng)?;
+            disk.inject(Rule {
+                kind,
+                path: path.to_owned(),
+                fault: Fault::Crash(one_of(&CrashMode::ALL, &mut run.rng)?),
+                chance_ppm: 100_000,
+                times: 1,
+            });
+        }
         VolumeFault::Wipe => {
             lock(&shared.placement).survives_loss().then_some(())?;
             run.wipe(machine);
