@@ -74,12 +74,17 @@ impl FileSystem {
         Ok(Self::parse(&superblock, log.to_vec()))
     }
 
-    /// The same for a plain image.
+    /// The same for a plain image. The file of a replica ends with its last block that is not zero.
     pub(super) fn read_image(path: &Path) -> io::Result<Option<Self>> {
         let (image, mut superblock) = (File::open(path)?, vec![0; BLOCK_BYTES]);
         image.read_exact_at(&mut superblock, 0)?;
         let mut log = vec![0; log_bytes(&superblock)];
-        image.read_exact_at(&mut log, LOG_OFFSET)?;
+        let stored = image
+            .metadata()?
+            .len()
+            .saturating_sub(LOG_OFFSET)
+            .min(log.len() as u64);
+        image.read_exact_at(&mut log[..stored as usize], LOG_OFFSET)?;
         Ok(Self::parse(&superblock, log))
     }
 

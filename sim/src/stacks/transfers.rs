@@ -282,9 +282,38 @@ fn unpack(archive: &[u8]) -> io::Result<Files> {
     for entry in tar::Archive::new(archive).entries()? {
         let mut entry = entry?;
         if entry.header().entry_type().is_file() {
-            let path = entry.path()?.to_string_lossy().replace("./", "");
-            entry.read_to_end(files.entry(path).or_default())?;
+            let (mut path, mut contents) = (entry.path()?.display().to_string(), Vec::new());
+            entry.read_to_end(&mut contents)?;
+            for record in entry.pax_extensions()?.into_iter().flatten() {
+                let record = record?;
+                if record.key_bytes() == b"GNU.sparse.name" {
+                    path = String::from_utf8_lossy(record.value_bytes()).into_owned();
+                    contents = fill_holes(&contents).ok_or(io::ErrorKind::InvalidData)?;
+                }
+            }
+            files.insert(path.replace("./", ""), contents);
         }
     }
     Ok(files)
+}
+
+/// GNU tar's sparse format 1.0: lines with the number of extents and the offset and length of each,
+/// padded to a block, and then their data.
+fn fill_holes(stored: &[u8]) -> Option<Vec<u8>> {
+    let (mut lines, mut map_bytes) = (stored.split(|byte| *byte == b'\n'), 0_usize);
+    let mut number = || -> Option<usize> {
+        let line = lines.next()?;
+        map_bytes += line.len() + 1;
+        std::str::from_utf8(line).ok()?.parse().ok()
+    };
+    let mut extents = Vec::new();
+    for _ in 0..number()? {
+        extents.push((number()?, number()?));
+    }
+    let (mut data, mut contents) = (stored.get(map_bytes.next_multiple_of(512)..)?, Vec::new());
+    for (offset, length) in extents {
+        contents.resize(offset, 0);
+        contents.extend_from_slice(data.split_off(..length)?);
+    }
+    Some(contents)
 }
