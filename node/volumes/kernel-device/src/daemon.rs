@@ -30,12 +30,18 @@ pub struct Daemon {
 
 impl Daemon {
     /// Runs `seaworthy SUBCOMMAND OPTIONS`, and waits until it has called [`Daemon::lock`].
-    pub async fn start(&self, subcommand: &str, options: &impl Serialize) -> io::Result<Child> {
+    pub async fn start(
+        &self,
+        subcommand: &str,
+        options: &impl Serialize,
+        variables: &[(&str, &str)],
+    ) -> io::Result<Child> {
         let mut child = Command::new(PROGRAM)
             .arg0("seaworthy")
             .arg(subcommand)
             .arg(serde_json::to_string(options)?)
             .env_clear()
+            .envs(variables.iter().copied())
             .current_dir("/")
             .process_group(0) // Ctrl-C is for the worker.
             .stdin(Stdio::piped())

@@ -21,8 +21,8 @@ use tokio::sync::oneshot;
 
 const BLOCK_BYTES: u32 = 4096;
 /// Their product bounds the memory of requests that wait for the device.
-const REQUEST_BYTES_MAX: u32 = 512 << 10;
-const REQUESTS_MAX: u16 = 32;
+const REQUEST_BYTES_MAX: u32 = 256 << 10;
+const REQUESTS_MAX: u16 = 16;
 /// Each `mount -o loop` on the machine reads them, and must not depend on this process.
 const ATTRIBUTES_TTL: Duration = Duration::from_secs(1 << 30);
 

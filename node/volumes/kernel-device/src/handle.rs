@@ -12,6 +12,8 @@ use tokio::io::BufReader;
 use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 
+/// By default glibc would keep the buffers of a burst of writes, in each volume's process.
+const RETURN_BUFFERS: (&str, &str) = ("MALLOC_MMAP_THRESHOLD_", "131072");
 const CONNECT_INTERVAL: Duration = Duration::from_millis(20);
 /// The limit for each step of cleaning up. None of them waits for a quorum.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,7 +30,11 @@ impl DeviceHandle {
     /// Replaces whatever is at the paths. Does not wait for the mount.
     pub async fn start(options: DeviceOptions) -> io::Result<Self> {
         clean_up(&options.paths).await?;
-        options.paths.device().start(RUN_DEVICE, &options).await?;
+        options
+            .paths
+            .device()
+            .start(RUN_DEVICE, &options, &[RETURN_BUFFERS])
+            .await?;
         Ok(Self::new(options))
     }
 

@@ -49,7 +49,11 @@ pub async fn run_device(env: &Env, options: DeviceOptions) -> io::Result<()> {
     let own_lock = options.paths.device().lock()?;
     let listener = unix_net().listen(&options.paths.socket()).await?;
     let mut fence = TaskFence::new()?;
-    let mut guard = options.paths.guard().start(RUN_GUARD, &options).await?;
+    let mut guard = options
+        .paths
+        .guard()
+        .start(RUN_GUARD, &options, &[])
+        .await?;
     let shared = Arc::new(Shared {
         options,
         state: watch::Sender::new(State::Attaching),

@@ -49,7 +49,7 @@ impl StorageOptions {
             return Ok(());
         }
         self.stop().await?;
-        let child = daemon.start(RUN_STORAGE, self).await?;
+        let child = daemon.start(RUN_STORAGE, self, &[]).await?;
         tracing::info!(pid = child.id(), "started the storage process");
         Ok(())
     }
