@@ -211,7 +211,8 @@ impl mounter::Host for Host {
 
     fn has_storage(&self) -> bool {
         let files = simdisk::disk(&self.name).list_files();
-        files.iter().any(|(path, _)| path.starts_with(STORAGE_DIR))
+        self.machine.mounts().count() > 0
+            || files.iter().any(|(path, _)| path.starts_with(STORAGE_DIR))
     }
 
     fn start_storage(&self) -> Outcome<(Net, String)> {
