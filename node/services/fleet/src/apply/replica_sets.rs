@@ -15,12 +15,14 @@ use base::types::{GroupId, NodeId, TaskId, WorkerId};
 use cluster_types::storage::{REPLICAS, ReplicaReport, ReplicaState};
 use scheduler::filter::Requirements;
 use scheduler::model::{Status, Volume, Worker};
-use scheduler::replicas::{QUORUM, ReplicaSet, StorageNode};
+use scheduler::replicas::{QUORUM, Redundancy, ReplicaSet, StorageNode};
 use service::status::Availability;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Former replicas of a volume beyond which those on removed or wiped disks are forgotten.
 const FORMER_REPLICAS_MAX: usize = 64;
+/// Deleted copies beyond which the oldest no longer wait for removed machines.
+const DELETED_SETS_MAX: usize = 256;
 
 /// How well a worker suits a replica. Lower is better, and earlier fields decide.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -108,11 +110,17 @@ impl Fleet {
         let mut sets = Vec::from_iter(self.view.replica_sets.values().cloned());
         // Newer volumes follow the placement of older ones.
         sets.sort_by_key(|set| set.copy);
+        let mut deleted = sets.iter().filter(|set| set.is_deleted).count();
         for mut set in sets {
             if set.is_deleted {
                 let holders = std::mem::take(&mut set.holders);
                 set.retired.extend(holders);
-                set.retired.retain(|node| self.storage_of(*node).is_some());
+                // A removed machine may rejoin with its disk, and then deletes its replica. Not so
+                // that of a lost volume: nobody has agreed to delete what may be the last copy.
+                if deleted > DELETED_SETS_MAX || self.view.redundancy(&set) == Redundancy::Lost {
+                    set.retired.retain(|node| self.storage_of(*node).is_some());
+                }
+                deleted -= 1;
                 set.wanted.clear();
                 set.voters.clear();
                 (set.is_restored, set.promotion) = (false, None);

@@ -177,6 +177,37 @@ fn a_replica_that_stays_down_is_rebuilt_elsewhere_and_then_deleted() {
 }
 
 #[test]
+fn a_machine_that_rejoins_deletes_the_replica_of_a_deleted_copy() {
+    let mut test = TestFleet::with_replicas(&THREE);
+    let report = test.cluster.fleet.view.storage[&test.worker("w3").id]
+        .report
+        .clone();
+    test.apply_ok(remove("w3", false));
+    test.apply_ok(Command::VolumeConvert {
+        name: "data".to_owned(),
+        replicated: false,
+        size_bytes: None,
+    });
+    test.report(1, State::Stopped);
+    test.report(2, State::Stopped);
+    test.apply_ok(Command::VolumeCopied { copy: TaskId(3) });
+    test.run_storage();
+    let (worker, _) = test.register("w3").unwrap();
+    test.report_storage(worker, report);
+    assert_eq!(
+        test.cluster
+            .fleet
+            .desired_storage(worker)
+            .unwrap()
+            .discard
+            .len(),
+        1
+    );
+    test.run_storage();
+    assert!(test.cluster.fleet.view.replica_sets.is_empty());
+}
+
+#[test]
 fn a_wiped_disk_is_a_new_member_and_no_founder() {
     let mut test = TestFleet::with_replicas(&THREE);
     let wiped = test.worker("w3").id;
