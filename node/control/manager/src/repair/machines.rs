@@ -155,6 +155,13 @@ impl Roles<'_> {
         if self.cluster.fleet.is_handing_over_address(worker.id) {
             return Err("the handover of a floating IP".to_owned());
         }
+        // The order to delete them would be removed with the worker.
+        let details = self.cluster.fleet.worker_details.get(&worker.id);
+        if !worker.is_gone()
+            && let Some(dir) = details.and_then(|details| details.discarded.first())
+        {
+            return Err(format!("the deletion of its directory volumes/{dir}"));
+        }
         match self.cluster.removal_obstacle(worker) {
             Some(obstacle) => Err(obstacle),
             None => Ok(self.record(name, MachineStep::RemoveWorker)),
