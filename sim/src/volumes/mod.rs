@@ -2,12 +2,14 @@
 //! and allows faults at a rate at which no scheduler would keep a task running.
 //!
 //! Reading order: `machine`, a storage process; `placement`, which stands in for the managers;
-//! `writer`, the workload; `faults`; `check`, the rules besides [`workloads::blocks`].
+//! `writer`, the workload; `faults` and `slow_net`; `check`, the rules besides
+//! [`workloads::blocks`].
 
 mod check;
 mod faults;
 mod machine;
 mod placement;
+mod slow_net;
 mod writer;
 
 use crate::env::world::SimWorld;
@@ -129,18 +131,24 @@ impl Run {
         {
             return Ok(());
         }
-        self.until_healthy().await?;
+        // Rebuilds must complete under load, but that overwrites their mistakes.
+        if self.rng.random_bool(0.5) {
+            self.until_healthy().await?;
+        }
         self.has_load = false;
         self.writers.retain(Writer::is_current);
         self.writers.iter().for_each(Writer::stop);
         self.until("writers detach", |run| run.writers.is_empty())
             .await?;
+        self.until_healthy().await?;
         let mut images = Vec::new();
         for volume in 0..self.volumes {
             images.push(self.check_replicas(volume).await?);
         }
         if self.volumes == 1 && self.rng.random_bool(shared.settings.promotions) {
             self.promote().await?;
+        } else if self.volumes == 1 && faults.corrupt.is_none() {
+            faults.corrupt = self.rebuild_from_corrupt_leader().await?;
         }
         // A repair is not synced, so a power loss may bring corruption back.
         let intact = (0..self.machines.len()).filter(|machine| Some(*machine) != faults.corrupt);
@@ -261,6 +269,25 @@ impl Run {
         }
         self.until_healthy().await?;
         Ok(image)
+    }
+
+    /// Only the third replica of the only volume stays intact. Returns the corrupt machine.
+    async fn rebuild_from_corrupt_leader(&mut self) -> Result<Option<usize>, Failure> {
+        let leader = lock(&self.shared.placement)
+            .find(0, |replica| replica.is_leader)
+            .pop();
+        let mut others = lock(&self.shared.placement).machines_of(0);
+        others.retain(|machine| Some(*machine) != leader);
+        if let Some((leader, lost)) = leader.zip(one_of(&others, &mut self.rng)) {
+            let mut rng = simdisk::Rng::new(self.rng.random());
+            for _ in 0..3 {
+                simdisk::disk(&host_name(leader)).flip_bit("volume/image", &mut rng);
+            }
+            self.wipe(lost);
+            self.until_healthy().await?;
+            self.check_replicas(0).await?;
+        }
+        Ok(leader)
     }
 
     /// Destroys two replicas of the only volume. The third has everything, so nothing may be lost.

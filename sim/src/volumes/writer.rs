@@ -2,6 +2,7 @@
 
 use super::check::{Model, read_regions};
 use super::machine::{CONTROL_PORT, DEVICE_PORT, address};
+use super::slow_net::SlowNet;
 use super::{BLOCK, REGION_BLOCKS, Shared, group_id, host_name};
 use crate::cluster::operator::NoJournal;
 use crate::env::net::Owner;
@@ -165,7 +166,7 @@ impl Mount {
         let mut env = shared.world.env(&name, NoJournal);
         env.net = Net::new(shared.world.network.driver_of(&name, Owner::Device));
         let mut rng = Salted::new(&env.rngs, "limits");
-        let config = Config {
+        let mut config = Config {
             net: env.net.clone(),
             address: address(machine, DEVICE_PORT),
             group: group_id(volume),
@@ -181,6 +182,16 @@ impl Mount {
                 buffer_bytes: BLOCK_BYTES << rng.random_range(2..7_u32),
             },
         };
+        if rng.random_bool(0.5) {
+            config.net = Net::new(SlowNet {
+                inner: env.net.clone(),
+                shared: Arc::clone(shared),
+                volume,
+                generation,
+                lease: config.limits.lease,
+                rng: Arc::new(Mutex::new(rng)),
+            });
+        }
         let device = Device::attach(&env, config).await?;
         let mut checks = lock(&shared.checks);
         let model = &mut checks.volumes[volume];
@@ -243,7 +254,10 @@ impl Mount {
                 1..3 => {
                     let size_bytes = self.device.size_bytes() + BLOCK;
                     self.device.grow(size_bytes).await?;
-                    self.model(|model| model.size_bytes = model.size_bytes.max(size_bytes));
+                    // A successor that has attached before need not know the size yet.
+                    if self.has_lease() {
+                        self.model(|model| model.size_bytes = model.size_bytes.max(size_bytes));
+                    }
                 }
                 3..6 => {
                     self.device.mark_formatted().await?;
@@ -344,8 +358,7 @@ impl Mount {
         let mark = *lock(&self.flushed);
         let copy = self.copy_image().await;
         // Without the lease, it may have the writes of a successor.
-        let lease = *self.device.lease().borrow();
-        let Some(image) = copy.filter(|_| lease == Lease::Held) else {
+        let Some(image) = copy.filter(|_| self.has_lease()) else {
             return Ok(());
         };
         self.shared
@@ -382,6 +395,10 @@ impl Mount {
 
     fn model<T>(&self, work: impl FnOnce(&mut Model) -> T) -> T {
         work(&mut lock(&self.shared.checks).volumes[self.volume])
+    }
+
+    fn has_lease(&self) -> bool {
+        *self.device.lease().borrow() == Lease::Held
     }
 
     fn begin(&self) -> Mark {
