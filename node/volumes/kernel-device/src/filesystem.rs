@@ -22,7 +22,9 @@ const PROGRAMS: [(&str, &str); 6] = [
 
 /// Gives the image `$2` a loop device. Detaching it while it is open makes the kernel release it
 /// with its last user. Its cache mode can be left from an earlier user, and would drop flushes.
-const ATTACH: &str = r#"loop=$(losetup --find --show --direct-io=on --sector-size 4096 "$2")
+/// Linux 6.1 does not ask for the size of the image by itself.
+const ATTACH: &str = r#"stat --cached=never -c %s "$2"
+loop=$(losetup --find --show --direct-io=on --sector-size 4096 "$2")
 exec 8<"$loop"; losetup --detach "$loop"
 cache=/sys/block/${loop##*/}/queue/write_cache
 if grep -qs through "$cache"; then echo write back >"$cache"; fi"#;
