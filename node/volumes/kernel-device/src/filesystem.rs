@@ -11,7 +11,8 @@ use tokio::process::Command;
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Each with its Debian package.
-const PROGRAMS: [(&str, &str); 6] = [
+const PROGRAMS: [(&str, &str); 7] = [
+    ("e2fsck", "e2fsprogs"),
     ("mkfs.ext4", "e2fsprogs"),
     ("resize2fs", "e2fsprogs"),
     ("losetup", "mount"),
@@ -36,6 +37,13 @@ features=none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,
 features=$features,sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum
 mkfs.ext4 -q -F -m 0 -b 4096 -i 16384 -I 256 $journal -O $features \
     -E nodiscard,lazy_itable_init=1,lazy_journal_init=1 "$loop""#;
+/// The kernel counts the block groups before it replays the journal. After a power cut during
+/// growth it would miss some, and crash at the next resize. So e2fsck replays the journal if the
+/// block count in the superblock can still change. It repairs nothing.
+const RECOVER: &str = r#"blocks=$(od -An -tu4 -j1028 -N4 "$loop")
+if [ $((blocks * 4096)) -ne "$(stat -c %s "$2")" ]; then
+    e2fsck -p -E journal_only "$loop" >&2 || [ $? -eq 1 ]
+fi"#;
 const MOUNT: &str = r#"mkdir -p "$1"
 mount -n -w -t ext4 -o nodev,discard,noinit_itable,errors=remount-ro "$loop" "$1"
 sync "$loop""#;
@@ -85,7 +93,7 @@ pub fn missing_prerequisite() -> Option<String> {
 pub async fn mount_image(image: &Path, dir: &Path) -> io::Result<()> {
     let script = r#"mkdir -p "$1"
 mount -n -t ext4 -o loop,nodev,nosuid,noexec,noatime,noinit_itable "$2" "$1""#;
-    run(script, &[dir, image]).await
+    run(&["loop=$2", RECOVER, script].join("\n"), &[dir, image]).await
 }
 
 /// Detaches whatever is mounted at `path`, and removes the mount point.
@@ -99,7 +107,7 @@ pub(crate) async fn format_and_mount(image: &Path, dir: &Path) -> io::Result<()>
 }
 
 pub(crate) async fn mount(image: &Path, dir: &Path) -> io::Result<()> {
-    run(&[ATTACH, MOUNT].join("\n"), &[dir, image]).await
+    run(&[ATTACH, RECOVER, MOUNT].join("\n"), &[dir, image]).await
 }
 
 /// Makes the mounted file system as large as its image, if it is not.
