@@ -35,7 +35,8 @@ pub struct ApplyStack {
     pub build: bool,
     /// Keep each volume on three machines, so that its tasks fail over (experimental). The stack
     /// remembers it; =false makes the volumes local again
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", hide_possible_values = true)]
     pub replicate_volumes: Option<bool>,
     /// Ignore unsupported keys and report them
     #[arg(long)]
