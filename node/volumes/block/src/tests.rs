@@ -1,3 +1,5 @@
+//! Commands against a header and its lease timer.
+
 use super::*;
 use base::time::Instant;
 use std::time::Duration;
