@@ -32,7 +32,16 @@ impl Run {
         line: &str,
         reason: &str,
     ) -> Result<Printed, Failure> {
-        let printed = self.command(line).await;
+        let mut printed = self.command(line).await;
+        // A disk stall can cause an election, during which the refusal has another reason.
+        for _ in 0..3 {
+            let is_leaderless = printed.exit != 0 && printed.text.contains("there is no leader");
+            if !is_leaderless || printed.text.contains(reason) {
+                break;
+            }
+            self.pause(3_500..4_500).await;
+            printed = self.command(line).await;
+        }
         if printed.exit == 0 || !printed.text.contains(reason) {
             let Printed { exit, text, .. } = printed;
             return Err(failure!(
