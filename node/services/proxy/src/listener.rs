@@ -364,7 +364,13 @@ impl Proxy {
 
     fn update(&self, table: &Arc<Table>, ports: &mut BTreeMap<Address, Port>) {
         let mut services = lock(&self.services);
-        services.retain(|id, _| table.services.contains_key(id));
+        services.retain(|id, shared| {
+            let is_listed = table.services.contains_key(id);
+            if !is_listed {
+                shared.pool().close();
+            }
+            is_listed
+        });
         for (id, service) in &table.services {
             let shared = services.entry(*id).or_default();
             shared.update(service, self.clock.now());

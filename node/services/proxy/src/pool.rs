@@ -60,6 +60,7 @@ pub struct Pool {
     resets: u64,
     /// Number of the last choice, for turns.
     turn: u64,
+    is_closed: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -155,7 +156,7 @@ impl Choice {
 pub enum Nobody {
     /// There may be one soon.
     Wait,
-    /// The breakers of all tasks are open.
+    /// The breakers of all tasks are open, or the service is removed.
     Broken,
 }
 
@@ -210,6 +211,12 @@ impl Pool {
         }
     }
 
+    /// The service is removed. Requests that still wait or retry must not connect to its tasks,
+    /// whose addresses other services may get.
+    pub fn close(&mut self) {
+        self.is_closed = true;
+    }
+
     pub fn limits(&self) -> &Traffic {
         &self.limits
     }
@@ -221,6 +228,9 @@ impl Pool {
         tried: &BTreeSet<TaskId>,
         now: Instant,
     ) -> Result<Choice, Nobody> {
+        if self.is_closed {
+            return Err(Nobody::Broken);
+        }
         let is_strict = self.limits.breaker.is_some();
         let rules = self.limits.breaker.unwrap_or(LAST_CHOICE);
         let turn = self.turn_of_current(target, tried);

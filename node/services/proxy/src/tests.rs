@@ -248,6 +248,23 @@ async fn a_connection_waits_for_the_next_task() {
 }
 
 #[tokio::test]
+async fn a_waiting_connection_does_not_reach_the_address_of_a_removed_service() {
+    let (world, reused) = (World::new().await, free_port());
+    world.publish(&[reused]);
+    let mut waits = world.connect().await;
+    world.env.clock.sleep(Duration::from_millis(50)).await;
+    world.change(|table| table.services.clear()).await;
+    world.env.clock.sleep(Duration::from_millis(50)).await;
+    let address = format!("127.0.0.1:{reused}");
+    let mut other = world.env.net.listen(&address).await.unwrap();
+    tokio::select! {
+        biased; // A wrong connection must not be missed.
+        _ = other.accept() => panic!("another program got the connection"),
+        read = waits.read_u8() => assert!(read.is_err()),
+    }
+}
+
+#[tokio::test]
 async fn a_connection_survives_when_its_task_is_taken_out() {
     let world = World::new().await;
     let (old, new) = (world.task().await, world.task().await);
