@@ -250,7 +250,10 @@ impl DiskLog {
             let name = names.get(&file).and_then(|name| name.strip_suffix(".wal"));
             name.and_then(|name| name.parse().ok()) == Some(segment)
         };
-        if is_named(file, segment) {
+        // Pages are processed late, so an idle node may have trimmed the segment already. The sync
+        // that named a later one covered the whole directory.
+        let mut places = self.waiting_batches.values().map(|part| part.place);
+        if is_named(file, segment) || places.any(|(file, at)| at > segment && is_named(file, at)) {
             self.trimmed |= self.named.iter().any(|(file, at)| !is_named(*file, *at));
             self.named.retain(|file, at| is_named(*file, *at));
             self.named.insert(file, segment);
