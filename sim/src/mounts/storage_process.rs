@@ -2,12 +2,10 @@
 
 use super::Host;
 use crate::env::net::Owner;
-use crate::trace::{Level, Recorder, describe};
+use crate::trace::Level;
 use base::sync::lock;
 use madsim::runtime::Handle;
 use madsim::time::{sleep, timeout};
-use rt::Event;
-use rt::journal::JournalSink;
 use scenarios::{Action, failure};
 use std::io;
 use std::time::Duration;
@@ -120,25 +118,5 @@ async fn run(host: Host, setup: storage::Setup, signals: watch::Receiver<()>) {
         });
     if let (Err(error), false) = (result, has_bad_disks) {
         recorder.fail(failure!("storage_halted: on {}: {error}", host.name));
-    }
-}
-
-/// Only logs: the Raft checker follows managers.
-pub(super) struct Journal {
-    pub(super) recorder: Recorder,
-    pub(super) place: String,
-}
-
-impl JournalSink for Journal {
-    fn record(&self, event: &Event) {
-        use Event::{Applied, Committed, Persisted, Proposed};
-        if !matches!(
-            event,
-            Applied { .. } | Committed { .. } | Persisted { .. } | Proposed { .. }
-        ) {
-            let group = event.group().map(|group| format!("{group}: "));
-            let text = group.unwrap_or_default() + &describe(event);
-            self.recorder.log(&self.place, Level::Detail, text);
-        }
     }
 }

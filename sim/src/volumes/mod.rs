@@ -39,6 +39,8 @@ const TICK: Duration = Duration::from_millis(50);
 const BLOCK: u64 = BLOCK_BYTES as u64;
 const REGION_BLOCKS: u64 = 8;
 const EXTENT_BLOCKS: u64 = 512;
+/// Most tasks of an idle process from one place in the code: a few for each peer or volume.
+const IDLE_TASKS_MAX: usize = 12;
 
 /// What the tasks of a run share. Machines and volumes are known by their numbers, from zero.
 struct Shared {
@@ -105,7 +107,7 @@ pub(crate) async fn simulate(
         writers: Vec::new(),
         has_load: true,
     };
-    if let Err(failure) = run.run().await {
+    if let Err(failure) = run.run(report).await {
         recorder.fail(failure);
     }
     for machine in 0..machines {
@@ -117,7 +119,7 @@ pub(crate) async fn simulate(
 }
 
 impl Run {
-    async fn run(&mut self) -> Result<(), Failure> {
+    async fn run(&mut self, report: &mut Report) -> Result<(), Failure> {
         let shared = Arc::clone(&self.shared);
         let mut faults = Faults::new(self);
         while shared.recorder.now() < shared.plan.duration {
@@ -141,6 +143,8 @@ impl Run {
         self.until("writers detach", |run| run.writers.is_empty())
             .await?;
         self.until_healthy().await?;
+        let took_ms = (shared.recorder.now() - shared.plan.duration).as_secs_f64() * 1e3;
+        report.measures.insert("recovered_ms".to_owned(), took_ms);
         let mut images = Vec::new();
         for volume in 0..self.volumes {
             images.push(self.check_replicas(volume).await?);
@@ -150,6 +154,7 @@ impl Run {
         } else if self.volumes == 1 && faults.corrupt.is_none() {
             faults.corrupt = self.rebuild_from_corrupt_leader().await?;
         }
+        self.until_idle().await?;
         // A repair is not synced, so a power loss may bring corruption back.
         let intact = (0..self.machines.len()).filter(|machine| Some(*machine) != faults.corrupt);
         let intact = Vec::from_iter(intact);
@@ -243,6 +248,15 @@ impl Run {
         self.until("three current replicas", is_healthy).await
     }
 
+    async fn until_idle(&mut self) -> Result<(), Failure> {
+        let leaked = |run: &Run| {
+            let mut tasks = run.machines.iter().flat_map(Machine::tasks);
+            tasks.find(|(_, count)| *count > IDLE_TASKS_MAX)
+        };
+        let idle = self.until("tasks end", |run| leaked(run).is_none()).await;
+        idle.map_err(|_| failure!("resources_leak: the tasks {:?}", leaked(self)))
+    }
+
     /// Reads the volume through a new device, and waits until each replica's file has that image.
     async fn check_replicas(&mut self, volume: usize) -> Result<Vec<u8>, Failure> {
         let shared = Arc::clone(&self.shared);
@@ -298,7 +312,7 @@ impl Run {
             self.wipe(machine);
         }
         // The last replica may lack the final detach.
-        lock(&self.shared.checks).forget_entries();
+        self.shared.recorder.volume_lost(group_id(0));
         lock(&self.shared.placement).promote(0);
         self.until_healthy().await?;
         self.shared
