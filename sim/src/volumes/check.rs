@@ -21,6 +21,8 @@ pub(super) struct Model {
     /// As acknowledged to a writer, like the next field.
     pub(super) is_formatted: bool,
     pub(super) size_bytes: u64,
+    /// From the destruction of two replicas until the end of the writer.
+    pub(super) may_lose_writes: bool,
     attached_generation: u64,
     leases: Vec<watch::Receiver<Lease>>,
 }
@@ -40,6 +42,12 @@ impl Model {
         }
         self.leases.push(device.lease());
         Ok(self.history.attached())
+    }
+
+    /// Takes back all that was acknowledged to the latest writer, which has ended.
+    pub(super) fn accept_loss(&mut self) {
+        self.history.forget_flushes();
+        (self.may_lose_writes, self.is_formatted, self.size_bytes) = (false, false, 0);
     }
 
     /// Only the latest writer may run its tasks.

@@ -26,7 +26,7 @@ use madsim::time::sleep;
 use placement::Placement;
 use rand::Rng;
 use scenarios::{Failure, VolumesAlone, failure};
-use simdisk::CrashMode;
+use simdisk::{CrashMode, Stall};
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -150,7 +150,13 @@ impl Run {
             images.push(self.check_replicas(volume).await?);
         }
         if self.volumes == 1 && self.rng.random_bool(shared.settings.promotions) {
-            self.promote().await?;
+            let last = self.machine_for(0).ok_or("no replica is left")?;
+            if faults.corrupt.is_none() && self.rng.random_bool(shared.settings.stale_promotions) {
+                self.promote_stale(last).await?;
+            } else {
+                self.promote(last).await?;
+            }
+            images[0] = self.check_replicas(0).await?;
         } else if self.volumes == 1 && faults.corrupt.is_none() {
             faults.corrupt = self.rebuild_from_corrupt_leader().await?;
         }
@@ -304,21 +310,47 @@ impl Run {
         Ok(leader)
     }
 
-    /// Destroys two replicas of the only volume. The third has everything, so nothing may be lost.
-    async fn promote(&mut self) -> Result<(), Failure> {
-        let last = self.machine_for(0).ok_or("no replica is left")?;
+    /// Promotes a replica that lags behind the writer on its machine. Flushed writes may be lost,
+    /// but the device must then fail, and its successor must still find a prefix of them.
+    async fn promote_stale(&mut self, last: usize) -> Result<(), Failure> {
+        let shared = Arc::clone(&self.shared);
+        let generation = lock(&shared.checks).next_generation(0);
+        self.writers
+            .push(Writer::start(&shared, last, 0, generation));
+        self.until("the last replica applies an attach", |_| {
+            let placement = lock(&shared.placement);
+            placement
+                .find(0, |replica| replica.generation == generation)
+                .contains(&last)
+        })
+        .await?;
+        let lag = Duration::from_millis(self.rng.random_range(0..4_000));
+        let end = shared.recorder.now() + lag + TICK;
+        simdisk::disk(&host_name(last)).stall_until(Stall::Everything, end.as_nanos() as u64);
+        sleep(lag).await;
+        self.machines[last].kill();
+        lock(&shared.checks).volumes[0].may_lose_writes = true;
+        self.promote(last).await?;
+        self.writers.iter().for_each(Writer::stop);
+        self.until("the writer ends", |run| run.writers.is_empty())
+            .await?;
+        lock(&shared.checks).volumes[0].accept_loss();
+        Ok(())
+    }
+
+    /// Destroys the other two replicas of the only volume.
+    async fn promote(&mut self, last: usize) -> Result<(), Failure> {
         let holders = lock(&self.shared.placement).machines_of(0);
         for machine in holders.into_iter().filter(|machine| *machine != last) {
             self.wipe(machine);
         }
-        // The last replica may lack the final detach.
         self.shared.recorder.volume_lost(group_id(0));
         lock(&self.shared.placement).promote(0);
         self.until_healthy().await?;
         self.shared
             .recorder
             .sometimes("a volume's last replica was promoted");
-        self.check_replicas(0).await.map(drop)
+        Ok(())
     }
 }
 
