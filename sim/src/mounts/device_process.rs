@@ -69,6 +69,11 @@ impl DeviceProcess {
         &self.0.dir
     }
 
+    /// None until it is attached.
+    pub(super) fn size_bytes(&self) -> Option<u64> {
+        self.0.device.get().map(Device::size_bytes)
+    }
+
     pub(super) fn has_ended(&self) -> bool {
         has_ended(&self.0.state.borrow())
     }

@@ -22,6 +22,7 @@ use crate::cluster::Cluster;
 use crate::env::io_thread::SimIoThreads;
 use crate::env::net::Owner;
 use crate::oracle::polls::PollCounter;
+use crate::trace::Level;
 use crate::workers::machine::Machine;
 use crate::workers::volume_data::VolumeData;
 use base::sync::lock;
@@ -114,6 +115,17 @@ impl Mounts {
         let mut devices = lock(&self.devices);
         devices.retain(|device| !device.has_ended());
         devices.clone()
+    }
+}
+
+/// Kills the storage process of `host`, and deletes its directory.
+pub(crate) fn wipe_storage(cluster: &Cluster, host: &str) {
+    if let Some(machine) = cluster.machine(host) {
+        machine.mounts().kill_storage(Duration::ZERO);
+        simdisk::disk(host).damage(STORAGE_DIR, simdisk::Damage::Remove);
+        cluster
+            .recorder
+            .log(host, Level::Story, "LOSES its replicas");
     }
 }
 

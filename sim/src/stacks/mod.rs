@@ -206,7 +206,8 @@ impl Workload for GeneratedStacks {
                 .check_converged(&cluster.process_log.launches(), cluster.recorder.now())?;
             images::check_standbys(&newest(cluster).fleet.view, &cluster.process_log.images)?;
             crate::traffic::floating_ip::check_settled(cluster)?;
-            self.check_cleaned_up()
+            self.check_cleaned_up()?;
+            self.operator.wipe_replicas()
         })
     }
 
