@@ -104,6 +104,7 @@ const FILES: &[(&str, &str)] = files![
     "restore-archive",
     "restore-old-cluster",
     "restore-workers",
+    "restore-replicas",
     "restore-topics",
     "recover-topics",
     "repair-topics",
