@@ -111,6 +111,9 @@ pub struct ReplicaReport {
     pub allocated_bytes: u64,
     /// The used space of the file system. The worker that has mounted it sets this.
     pub used_bytes: Option<u64>,
+    /// Why the file system is smaller than the volume. The same worker sets this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub growth_error: Option<String>,
     pub rebuilt_percent: u8,
     /// Blocks with a wrong checksum that are not repaired yet.
     pub corrupt_blocks: u64,

@@ -217,6 +217,10 @@ kinds! {
     /// The replicated volume is nearly full.
     VolumeNearlyFull "volume_nearly_full": Warning Workers "Degraded",
         ["volume is nearly full", "volumes are nearly full"], "seaworthy volume resize NAME SIZE";
+    /// The file system of the replicated volume has not grown to the volume's size.
+    VolumeCannotGrow "volume_cannot_grow": Warning Workers "Degraded",
+        ["volume cannot grow", "volumes cannot grow"],
+        "give its worker CAP_SYS_RESOURCE and reboot, or: seaworthy volume move NAME NODE";
     /// The disk with the worker's replicas is nearly full.
     StorageDiskLow "storage_disk_low": Warning Workers "Degraded",
         ["worker lacks space for replicas", "workers lack space for replicas"],

@@ -112,6 +112,11 @@ impl Fleet {
                 replica.voters.len() + replica.learners.len() <= MEMBERS_MAX
                     && known.remove(&replica.group)
             });
+            for replica in &mut new.report.replicas {
+                if let Some(error) = &mut replica.growth_error {
+                    *error = error.chars().take(MESSAGE_CHARS_MAX).collect();
+                }
+            }
         }
         let is_new_peer = old.node != new.node || old.report.address != new.report.address;
         self.view.storage.insert(worker, new);

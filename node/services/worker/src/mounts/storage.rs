@@ -118,6 +118,7 @@ impl Link {
                 .iter_mut()
                 .find(|replica| Some(replica.group) == group);
             if let Some((replica, (available, total))) = replica.zip(volume.space) {
+                replica.growth_error.clone_from(&volume.growth_error);
                 let block_bytes = replica.size_bytes.checked_div(total);
                 replica.used_bytes =
                     block_bytes.map(|bytes| bytes * total.saturating_sub(available));
