@@ -23,6 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const FORMER_REPLICAS_MAX: usize = 64;
 /// Deleted copies beyond which the oldest no longer wait for removed machines.
 const DELETED_SETS_MAX: usize = 256;
+/// Replicas spread over this label, after those that their services name.
+const ZONE_LABEL: &str = "zone";
 
 /// How well a worker suits a replica. Lower is better, and earlier fields decide.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -32,6 +34,8 @@ struct Rank {
     is_leaving: bool,
     is_not_writer: bool,
     unmet_constraints: usize,
+    /// For each spread label, the replicas chosen so far that may fail with it.
+    shared_domains: Vec<usize>,
     /// It lacks the oldest volume that is mounted together with this one.
     is_apart: bool,
     /// The fields below move no replica.
@@ -303,10 +307,22 @@ impl Fleet {
 
     fn choose_replicas(&self, set: &ReplicaSet) -> BTreeSet<WorkerId> {
         let (view, joined) = (&self.view, self.joined_volumes(&set.volume));
-        let mut needs = Vec::new();
+        let (mut needs, mut labels) = (Vec::new(), Vec::new());
         for (service, _) in joined.iter().flat_map(|name| self.volume_users(name)) {
             needs.push(Requirements::new(service.id, &service.current.spec));
+            for label in &service.current.spec.placement.spread {
+                if !labels.contains(&label.as_str()) {
+                    labels.push(label.as_str());
+                }
+            }
         }
+        labels.push(ZONE_LABEL);
+        let reports = self.replica_reports(set);
+        let needed_bytes = reports
+            .iter()
+            .map(|(_, report)| report.allocated_bytes)
+            .max()
+            .unwrap_or(0);
         let together = joined
             .iter()
             .filter_map(|name| view.replica_set(view.volumes.get(name)?));
@@ -347,29 +363,29 @@ impl Fleet {
             let unmet = needs
                 .iter()
                 .filter(|need| need.matches_constraints(worker).is_err());
-            ranks.push(Rank {
+            let (disk_bytes, free_bytes) =
+                (storage.report.disk_bytes, storage.report.disk_free_bytes);
+            let added_bytes = if state.is_none() { needed_bytes } else { 0 };
+            let rank = Rank {
                 is_unable: is_unable && !is_voter,
                 // A writer with a full disk goes on, which only a member can.
                 is_leaving: storage.is_leaving
                     || storage.is_given_up && (is_down || id != set.writer),
                 is_not_writer: id != set.writer,
                 unmet_constraints: unmet.count(),
+                shared_domains: vec![0; labels.len()],
                 is_apart: !oldest.wanted.contains(&id),
                 is_new,
                 is_down,
                 is_empty: !is_voter,
-                is_short_of_space: storage.report.disk_free_bytes < storage.report.disk_bytes / 10,
+                is_short_of_space: free_bytes.saturating_sub(added_bytes) < disk_bytes / 10,
                 is_outside_stack: !of_stack.contains(&id),
                 replicas: counts.get(&id).copied().unwrap_or(0),
                 worker: id,
-            });
+            };
+            ranks.push((rank, worker));
         }
-        ranks.sort();
-        ranks
-            .iter()
-            .take(REPLICAS)
-            .map(|rank| rank.worker)
-            .collect()
+        choose_spread(ranks, &labels)
     }
 
     /// Waits for storage processes that are starting. Otherwise a group would begin with two
@@ -421,6 +437,28 @@ impl Fleet {
         let known = nodes.iter().filter_map(|node| self.storage_of(*node));
         known.map(|(worker, _)| worker).collect()
     }
+}
+
+/// Takes the best worker, counts it against those in its failure domains, and repeats.
+fn choose_spread(mut ranks: Vec<(Rank, &Worker)>, labels: &[&str]) -> BTreeSet<WorkerId> {
+    let mut chosen = BTreeSet::new();
+    for _ in 0..REPLICAS {
+        ranks.sort_by(|a, b| b.0.cmp(&a.0));
+        let Some((_, best)) = ranks.pop() else { break };
+        chosen.insert(best.id);
+        for (rank, worker) in &mut ranks {
+            // Neither a missing label nor a disk that would fill up is a reason to move a replica.
+            let lacks_space = rank.is_new && rank.is_short_of_space;
+            for (count, label) in rank.shared_domains.iter_mut().zip(labels) {
+                let values = worker.labels.get(*label).zip(best.labels.get(*label));
+                if !lacks_space && values.is_some_and(|(own, other)| own != other) {
+                    break;
+                }
+                *count += 1;
+            }
+        }
+    }
+    chosen
 }
 
 /// Follows the clock, so that a restored cluster passes the generations that its backup lacks.

@@ -289,3 +289,23 @@ fn a_conversion_outlasts_the_specification_and_keeps_the_original_until_its_end(
     test.run_storage();
     assert!(test.cluster.fleet.view.replica_sets.is_empty());
 }
+
+#[test]
+fn replicas_spread_over_zones_and_over_the_labels_of_their_services() {
+    for label in ["zone", "rack"] {
+        let mut test = TestFleet::with_replicas(&FOUR);
+        let mut reader = replicated("reader");
+        reader.placement.spread = vec!["rack".to_owned()];
+        test.create(reader);
+        for (name, value) in FOUR.into_iter().zip(["a", "a", "b", "c"]) {
+            assert_eq!(test.current_replicas(), THREE);
+            test.apply_ok(Command::WorkerSet {
+                name: name.to_owned(),
+                availability: None,
+                labels: [(label.to_owned(), Some(value.to_owned()))].into(),
+            });
+            test.run_storage();
+        }
+        assert_eq!(test.current_replicas(), ["w1", "w3", "w4"]);
+    }
+}
