@@ -48,6 +48,9 @@ pub struct Peer {
 pub struct Group {
     pub id: GroupId,
     pub volume: String,
+    /// Whether an import or a conversion is still writing this copy.
+    #[serde(default)]
+    pub is_partial: bool,
     pub size_bytes: u64,
     /// The first voters, two or three. Only a founder that has never reported its replica gets
     /// them. Any other missing replica starts without members, and waits for the leader.
@@ -92,6 +95,11 @@ pub struct StorageReport {
 #[serde(default)]
 pub struct ReplicaReport {
     pub group: GroupId,
+    /// This and `is_partial` repeat the saved [`Group`], for managers that do not know it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub volume: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
     pub state: ReplicaState,
     /// The saved [`Group::version`].
     pub version: u64,

@@ -166,6 +166,10 @@ kinds! {
     /// Too few replicas of the volume work, so its I/O waits.
     VolumeUnavailable "volume_unavailable": Failure Workers "Degraded",
         ["volume is unavailable", "volumes are unavailable"], INSPECT_VOLUME;
+    /// Workers had a copy of a volume that the managers did not know, and that no service gets.
+    VolumeOrphaned "volume_orphaned": Failure Workers "Degraded",
+        ["volume has an orphaned copy", "volumes have orphaned copies"],
+        "save its files with `seaworthy volume export NAME`, then: seaworthy volume rm NAME";
     /// No machine holds the floating IP.
     FloatingIpDown "floating_ip_down": Failure Workers "Degraded",
         ["floating IP is down", "floating IPs are down"], "seaworthy floating-ip ls";

@@ -201,6 +201,8 @@ impl Monitor {
             };
             own.state = self.state;
             own.version = group.version;
+            own.volume.clone_from(&group.volume);
+            own.is_partial = group.is_partial;
             own.is_leader = raft.is_confirmed;
             own.term = raft.term;
             own.voters = raft.voters.iter().copied().collect();

@@ -62,7 +62,7 @@ impl Fleet {
         for mut set in Vec::from_iter(kept.cloned()) {
             let volume = self.view.volumes.get(&set.volume);
             if volume.is_none_or(|volume| volume.copy != Some(set.copy)) {
-                // Its transfer may have finished, so its replicas stay on their disks.
+                // Its transfer may have finished, so its replicas become a recovered volume.
                 self.forget_replica_set(set);
                 continue;
             }
@@ -119,6 +119,14 @@ impl Fleet {
             if set.is_deleted {
                 let holders = std::mem::take(&mut set.holders);
                 set.retired.extend(holders);
+                // Restored managers may not know all holders. A forgotten one would be recovered.
+                let reporting = self
+                    .view
+                    .storage
+                    .values()
+                    .filter(|storage| storage.replica(set.group).is_some());
+                set.retired
+                    .extend(reporting.filter_map(|storage| storage.node));
                 // A removed machine may rejoin with its disk, and then deletes its replica. Not so
                 // that of a lost volume: nobody has agreed to delete what may be the last copy.
                 if deleted > DELETED_SETS_MAX || self.view.redundancy(&set) == Redundancy::Lost {
@@ -226,6 +234,7 @@ impl Fleet {
             _ => (volume.worker.unwrap_or(set.writer), volume.size_bytes),
         };
         set.size_bytes = size_bytes;
+        set.is_partial = volume.copy != Some(set.copy);
         if writer != set.writer {
             if set.generation > 0 {
                 let [from, to] = [set.writer, writer].map(|id| self.view.worker_name(id));

@@ -428,9 +428,14 @@ impl Fleet {
         })
     }
 
-    pub(super) fn new_transfer(&mut self, to: WorkerId) -> Transfer {
+    pub(super) fn new_copy(&mut self) -> TaskId {
         let copy = self.view.next_task.max(TaskId(1));
         self.view.next_task = TaskId(copy.0.saturating_add(1));
+        copy
+    }
+
+    pub(super) fn new_transfer(&mut self, to: WorkerId) -> Transfer {
+        let copy = self.new_copy();
         let incarnation = self
             .worker_details
             .get(&to)

@@ -1,7 +1,7 @@
 //! Replicated volumes, with storage processes that carry out their orders at once.
 
 use super::*;
-use base::types::Index;
+use base::types::{GroupId, Index, NodeId};
 use cluster_types::storage::{ReplicaReport, ReplicaState, StorageReport};
 use scheduler::replicas::{Redundancy, ReplicaSet};
 use service::Desired;
@@ -60,6 +60,26 @@ impl TestFleet {
             ..WorkerReports::default()
         }];
         self.apply_ok(Command::WorkerReports { batch });
+    }
+
+    /// `name` reports a replica of `data` in group 7, which the managers have never heard of.
+    fn report_unknown_replica(&mut self, name: &str, is_partial: bool) {
+        let worker = self.worker(name).id;
+        let replica = ReplicaReport {
+            group: GroupId(7),
+            volume: "data".to_owned(),
+            is_partial,
+            is_leader: name == "w3",
+            voters: THREE.map(|name| NodeId(self.worker(name).id.0)).into(),
+            size_bytes: 1 << 30,
+            ..ReplicaReport::default()
+        };
+        let report = StorageReport {
+            incarnation: Incarnation(worker.0),
+            replicas: vec![replica],
+            ..StorageReport::default()
+        };
+        self.report_storage(worker, report);
     }
 
     fn run_storage(&mut self) {
@@ -307,5 +327,45 @@ fn replicas_spread_over_zones_and_over_the_labels_of_their_services() {
             test.run_storage();
         }
         assert_eq!(test.current_replicas(), ["w1", "w3", "w4"]);
+    }
+}
+
+#[test]
+fn a_service_gets_the_replicas_that_are_newer_than_the_managers_state() {
+    let mut test = TestFleet::with_workers(&THREE);
+    test.down("w2");
+    test.report_unknown_replica("w1", false);
+    assert_eq!(test.redundancy(), Redundancy::Unavailable);
+    test.register("w2").unwrap();
+    test.report_unknown_replica("w2", false);
+    test.report_unknown_replica("w3", false);
+    test.create(replicated("app"));
+    test.converge();
+    test.run_storage();
+    assert_eq!(test.replica_set().group, GroupId(7));
+    assert!(test.replica_set().founders.is_empty());
+    assert_eq!(test.current_replicas(), THREE);
+}
+
+#[test]
+fn a_second_or_partial_copy_gets_another_name_and_can_be_removed() {
+    for (mut test, is_partial) in [
+        (TestFleet::with_replicas(&THREE), false),
+        (TestFleet::with_workers(&THREE), true),
+    ] {
+        let before = test.cluster.fleet.view.volumes.get("data").cloned();
+        for name in THREE {
+            test.report_unknown_replica(name, is_partial);
+        }
+        let name = "recovered-7".to_owned();
+        test.apply_ok(Command::VolumeRemove { name });
+        test.run_storage();
+        let view = &test.cluster.fleet.view;
+        assert_eq!(view.volumes.get("data"), before.as_ref());
+        assert!(
+            view.replica_sets
+                .values()
+                .all(|set| set.group != GroupId(7))
+        );
     }
 }
