@@ -238,6 +238,10 @@ kinds! {
     /// The service has fewer tasks than it asks for.
     TasksMissing "tasks_missing": Warning Services "TaskWaits",
         ["service is missing tasks", "services are missing tasks"], EXPLAIN;
+    /// All replicas of the service run on one worker, although another one has capacity.
+    ReplicasColocated "replicas_colocated": Warning Services "Degraded",
+        ["service depends on one worker", "services depend on one worker"],
+        "seaworthy service rebalance NAME";
     /// An uploaded image of the service has too few copies, and workers fail to make more.
     ImageCopiesMissing "image_copies_missing": Warning Services "Degraded",
         ["service lacks copies of its image", "services lack copies of their images"],
