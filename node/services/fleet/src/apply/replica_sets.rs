@@ -204,7 +204,10 @@ impl Fleet {
     fn move_idle_volumes(&mut self) {
         let (view, mut moved) = (&self.view, Vec::new());
         for set in view.replica_sets.values() {
-            if view.workers.get(&set.writer).is_none_or(Worker::is_gone)
+            if view
+                .workers
+                .get(&set.writer)
+                .is_none_or(|writer| !view.is_storage_up(writer))
                 && let Some(volume) = view.volumes.get(&set.volume)
                 && (volume.copy, volume.worker) == (Some(set.copy), Some(set.writer))
                 && view.can_change_writer(volume)
@@ -356,7 +359,9 @@ impl Fleet {
             let (id, storage) = (worker.id, view.storage.get(&worker.id).unwrap_or(&unused));
             let (is_voter, is_new) = (storage.is_in(&set.voters), !set.wanted.contains(&id));
             let state = storage.replica(set.group).map(|replica| replica.state);
+            // The confirmation of its last deletion would also count for the next one.
             if storage.is_in(&set.retired)
+                || is_new && storage.report.discarded.contains(&set.group)
                 || state == Some(ReplicaState::Failed) && !view.depends_on(set, id)
                 || !is_voter && (worker.storage_error.is_some() || storage.is_leaving)
             {
@@ -451,9 +456,10 @@ impl Fleet {
 /// Takes the best worker, counts it against those in its failure domains, and repeats.
 fn choose_spread(mut ranks: Vec<(Rank, &Worker)>, labels: &[&str]) -> BTreeSet<WorkerId> {
     let mut chosen = BTreeSet::new();
-    for _ in 0..REPLICAS {
-        ranks.sort_by(|a, b| b.0.cmp(&a.0));
-        let Some((_, best)) = ranks.pop() else { break };
+    while chosen.len() < REPLICAS
+        && let Some(at) = (0..ranks.len()).min_by_key(|at| &ranks[*at].0)
+    {
+        let (_, best) = ranks.swap_remove(at);
         chosen.insert(best.id);
         for (rank, worker) in &mut ranks {
             // Neither a missing label nor a disk that would fill up is a reason to move a replica.

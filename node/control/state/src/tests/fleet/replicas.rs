@@ -369,3 +369,16 @@ fn a_second_or_partial_copy_gets_another_name_and_can_be_removed() {
         );
     }
 }
+
+#[test]
+fn an_idle_volume_leaves_a_worker_whose_storage_has_failed() {
+    let mut test = TestFleet::with_replicas(&THREE);
+    test.report(1, State::Failed);
+    test.report(2, State::Failed);
+    let report = StorageReport {
+        error: Some("it has exited".to_owned()),
+        ..StorageReport::default()
+    };
+    test.report_storage(test.worker("w1").id, report);
+    assert_eq!(test.replica_set().writer, test.worker("w2").id);
+}
