@@ -1,10 +1,13 @@
 //! A checksum of a volume's files, by which managers compare a new copy with its original.
 //!
-//! It shares no code with archives, whose mistakes it must find. It covers names, types, modes,
-//! link targets and contents, and does not depend on where a file system has holes.
+//! It reads files independently of archives, whose mistakes it must find. It covers names, types,
+//! modes, owners, extended attributes, links and contents. It leaves out holes and times, whose
+//! granularity depends on the file system.
 
-use crate::tree::{self, Event, Walker, about};
+use super::pax::{ATTRIBUTE_BYTES_MAX, is_kept};
+use crate::tree::{self, Entry, Event, Walker, about};
 use rustix::fs::FileType;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -14,33 +17,70 @@ use xxhash_rust::xxh3::Xxh3;
 
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// A volume that no task has used lacks `top`, and equals an empty one.
+/// A volume that no task has used lacks `top`, and equals any empty one.
 pub(super) fn of_tree(top: &Path) -> io::Result<u128> {
-    let mut checksum = Xxh3::new();
     if !top.try_exists()? {
-        return Ok(checksum.digest128());
+        return Ok(0);
     }
-    let mut walker = Walker::open(top)?;
+    let (mut walker, mut checksum) = (Walker::open(top)?, Xxh3::new());
+    let (mut count, mut first_links) = (0_u64, BTreeMap::new());
     while let Some(entry) = walker.next_entry()? {
-        match entry.kind() {
-            _ if entry.depth == 0 || entry.event == Event::Leave => continue,
-            FileType::RegularFile => {
-                let added = entry
-                    .open()
-                    .and_then(|file| add_contents(&mut checksum, &file));
-                added.map_err(|error| about(entry.path, &error))?;
-            }
-            FileType::Symlink => {
-                let target = rustix::fs::readlinkat(entry.parent, entry.name, Vec::new())?;
-                checksum.update(target.as_bytes_with_nul());
-            }
-            FileType::Directory | FileType::Fifo => {}
+        let stat = entry.stat;
+        let has_links = match entry.kind() {
+            _ if entry.event == Event::Leave => continue,
+            FileType::Directory => false,
+            FileType::RegularFile | FileType::Symlink | FileType::Fifo => stat.st_nlink > 1,
             _ => continue, // Sockets and devices are not copied.
+        };
+        count += 1;
+        // The link count would not do, because it includes links outside the volume.
+        let first = if has_links {
+            *first_links
+                .entry((stat.st_dev, stat.st_ino))
+                .or_insert(count)
+        } else {
+            count
+        };
+        if first == count {
+            add_inode(&mut checksum, &entry).map_err(|error| about(entry.path, &error))?;
         }
+        let metadata = (entry.depth, first, stat.st_mode, stat.st_uid, stat.st_gid);
         checksum.update(entry.name.as_bytes());
-        checksum.update(format!("/{} {}/", entry.depth, entry.stat.st_mode).as_bytes());
+        checksum.update(format!("/{metadata:?}/").as_bytes());
     }
-    Ok(checksum.digest128())
+    Ok(if count > 1 { checksum.digest128() } else { 0 })
+}
+
+fn add_inode(checksum: &mut Xxh3, entry: &Entry<'_>) -> io::Result<()> {
+    match entry.kind() {
+        FileType::RegularFile => {
+            let file = entry.open()?;
+            add_attributes(checksum, &file)?;
+            add_contents(checksum, &file)?;
+        }
+        FileType::Directory => add_attributes(checksum, &entry.open()?)?,
+        FileType::Symlink => {
+            let target = rustix::fs::readlinkat(entry.parent, entry.name, Vec::new())?;
+            checksum.update(target.as_bytes_with_nul());
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Each file system lists them in its own order, and some have none.
+fn add_attributes(checksum: &mut Xxh3, file: &File) -> io::Result<()> {
+    let mut list = vec![0_u8; ATTRIBUTE_BYTES_MAX];
+    let length = rustix::fs::flistxattr(file, &mut list[..]).unwrap_or(0);
+    let names = list[..length].split(|byte| *byte == 0);
+    for name in BTreeSet::from_iter(names.filter(|name| is_kept(name))) {
+        let mut value = vec![0_u8; ATTRIBUTE_BYTES_MAX];
+        let length = rustix::fs::fgetxattr(file, name, &mut value[..])?;
+        checksum.update(name);
+        checksum.update(&length.to_le_bytes());
+        checksum.update(&value[..length]);
+    }
+    Ok(())
 }
 
 fn add_contents(checksum: &mut Xxh3, file: &File) -> io::Result<()> {
@@ -81,5 +121,31 @@ mod tests {
         assert_eq!(checksum(), sparse);
         std::fs::rename(&path, dir.path().join("b")).unwrap();
         assert_ne!(checksum(), sparse);
+    }
+
+    #[test]
+    fn hard_links_owners_and_attributes_count() {
+        let dir = tempfile::tempdir().unwrap();
+        let [a, b] = ["a", "b"].map(|name| dir.path().join(name));
+        let mut seen = BTreeSet::new();
+        let mut has_changed = || seen.insert(of_tree(dir.path()).unwrap());
+        std::fs::write(&a, "same").unwrap();
+        std::fs::write(&b, "same").unwrap();
+        assert!(has_changed());
+        std::fs::remove_file(&b).unwrap();
+        std::fs::hard_link(&a, &b).unwrap();
+        assert!(has_changed());
+        for path in [dir.path(), a.as_path()] {
+            // These need a file system with attributes, and root.
+            for value in [b"1", b"2"] {
+                let flags = rustix::fs::XattrFlags::empty();
+                let set = rustix::fs::setxattr(path, "user.a", value, flags);
+                assert_eq!(has_changed(), set.is_ok());
+            }
+            for (uid, gid) in [(Some(70), None), (None, Some(70))] {
+                let set = std::os::unix::fs::chown(path, uid, gid);
+                assert_eq!(has_changed(), set.is_ok());
+            }
+        }
     }
 }
