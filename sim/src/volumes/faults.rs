@@ -123,9 +123,8 @@ fn inject(run: &mut Run, fault: Active, volume: usize) -> Option<()> {
         // One stays down, so the others must have all flushed writes.
         VolumeFault::PowerLossOfAll => (0..run.machines.len()).for_each(|each| run.cut_power(each)),
         VolumeFault::PowerLossInCall => {
-            // An interrupted write may end within a sector. Images must survive that, but the log's
-            // format assumes that sectors are atomic.
             let calls = [
+                (Some(OpKind::Write), ""),
                 (Some(OpKind::Sync), ""),
                 (Some(OpKind::Name), ""),
                 (None, "volume/"),
