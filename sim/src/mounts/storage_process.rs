@@ -93,6 +93,8 @@ impl StorageProcess {
         } = &self.host;
         cluster.world.network.process_killed(name, Owner::Storage);
         simdisk::disk(name).kill_owner(DIR);
+        // The executor drops the tasks of a node only when it would run them.
+        Handle::current().resume(self.node);
         Handle::current().kill(self.node);
         *lock(&machine.mounts().storage_down_until) = cluster.recorder.now() + down.max(EXIT_TIME);
     }

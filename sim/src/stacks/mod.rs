@@ -151,14 +151,13 @@ fn follow_states(cluster: &Cluster, observed: Arc<Mutex<Observed>>) {
                 .handed_over
                 .extend(services.map(|service| service.current.spec.name.clone()));
         }
-        // They also leave a worker whose storage process stays down.
+        // They also leave a worker whose storage process stays down or unreachable.
         for task in view
             .tasks
             .values()
             .filter(|task| task.has_only_replicated_volumes())
         {
-            let storage = task.worker.and_then(|id| view.storage.get(&id));
-            if storage.is_some_and(|storage| storage.report.error.is_some())
+            if view.has_lost_storage(task)
                 && let Some(service) = view.services.get(&task.service)
             {
                 observed

@@ -77,7 +77,7 @@ pub struct Group {
 pub struct StorageReport {
     /// Set by the worker. It grows with each report of a registration, from 1.
     pub number: u64,
-    /// Set by the worker: why the process does not run. The fields below are then ignored.
+    /// Why the process does not run, or cannot use its disk. The fields below are then ignored.
     pub error: Option<String>,
     /// Of the storage directory. Its number is also the id of the node.
     pub incarnation: Incarnation,
@@ -89,6 +89,9 @@ pub struct StorageReport {
     pub replicas: Vec<ReplicaReport>,
     /// Those of the current [`DesiredState::discard`] that are durably gone, or never existed.
     pub discarded: BTreeSet<GroupId>,
+    /// The peers of its groups with which it has had no contact for several seconds.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unreachable: BTreeSet<NodeId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

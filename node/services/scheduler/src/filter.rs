@@ -372,6 +372,10 @@ fn volume_fits(
             .volumes
             .get(volume)
             .and_then(|volume| view.replica_set(volume));
+        if set.is_some_and(|set| view.is_cut_off(set, worker.id)) {
+            let error = "the other replicas cannot reach its storage process";
+            return Err(Reason::NoStorage(error.to_owned()));
+        }
         // Managers may be wrong about the quorum, so the present writer can try.
         if set.is_some_and(|set| match view.redundancy(set) {
             Redundancy::Unavailable => set.writer != worker.id,

@@ -1,6 +1,7 @@
 //! The loop that owns the groups: it takes inputs, then does everything that follows from them.
 
 use crate::context::{Context, Offer, Queues};
+use crate::outages::Outages;
 use crate::peers;
 use base::error::{Code, Error};
 use base::sync::lock;
@@ -38,6 +39,7 @@ pub(crate) struct EventLoop {
     results: mpsc::Receiver<TaskResult>,
     /// The peers that accept this node's connection.
     connected: BTreeSet<NodeId>,
+    outages: Outages,
     next_check: Instant,
     stop_deadline: Option<Instant>,
 }
@@ -67,6 +69,7 @@ impl EventLoop {
             inbox,
             results,
             connected: BTreeSet::new(),
+            outages: Outages::default(),
             next_check: now,
             stop_deadline: None,
         }
@@ -172,6 +175,7 @@ impl EventLoop {
         if now >= self.next_check {
             self.next_check = now.plus(CHECK_INTERVAL);
             self.check(now);
+            self.report_outages(now);
         }
         let connected = &self.connected;
         self.groups
@@ -202,6 +206,22 @@ impl EventLoop {
             tracing::debug!(?reachable, "the reachable storage peers have changed");
             context.reachable.send_replace(reachable);
         }
+    }
+
+    fn report_outages(&mut self, now: Instant) {
+        let (context, desired) = (&self.context, self.context.desired());
+        let peers = desired.groups.iter().flat_map(|group| &group.allowed);
+        let silent = peers.copied().filter(|node| !context.is_reachable(*node));
+        let unreachable = self.outages.unreachable(silent.collect(), now);
+        let log = self.host.groups_log.writer().filter(|log| !log.is_full());
+        let writing_for = log.and_then(|log| log.running_for(now)).unwrap_or_default();
+        let is_hung = self.outages.is_disk_hung(writing_for, now);
+        let error = is_hung.then(|| "the disk of its replicas does not respond".to_owned());
+        context.report.send_if_modified(|report| {
+            let has_changed = report.unreachable != unreachable || report.error != error;
+            (report.unreachable, report.error) = (unreachable, error);
+            has_changed
+        });
     }
 
     fn on_inbound(&mut self, inbound: Inbound) {

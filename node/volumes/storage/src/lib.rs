@@ -6,7 +6,7 @@
 //! Reading order: [`run`], here; `directory`, its identity and saved state; `context`, what its
 //! tasks share; `event_loop`; `peers`, requests between processes; [`control`], requests of the
 //! worker; `reconciler`, which opens and deletes replicas; `monitor`, their members and reports;
-//! `devices`; `resync` and `scrub`; `images`, for backups; [`offline`].
+//! `outages`; `devices`; `resync` and `scrub`; `images`, for backups; [`offline`].
 
 mod context;
 pub mod control;
@@ -16,6 +16,7 @@ mod event_loop;
 mod images;
 mod monitor;
 pub mod offline;
+mod outages;
 mod peers;
 mod reconciler;
 mod resync;

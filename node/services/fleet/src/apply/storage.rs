@@ -116,6 +116,9 @@ impl Fleet {
                     known.insert(replica.group);
                 }
             }
+            new.report
+                .unreachable
+                .retain(|peer| self.storage_of(*peer).is_some());
             new.report.discarded.retain(|group| known.contains(group));
             new.report
                 .replicas
@@ -202,4 +205,5 @@ fn forget_report(storage: &mut StorageNode) {
     (report.number, report.error) = (0, None);
     report.replicas.clear();
     report.discarded.clear();
+    report.unreachable.clear();
 }

@@ -161,6 +161,22 @@ fn services_fail_over_together_to_a_current_replica() {
 }
 
 #[test]
+fn a_writer_fails_over_once_both_other_replicas_cannot_reach_it() {
+    let mut test = TestFleet::with_replicas(&THREE);
+    let writer = test.worker("w1").id;
+    for name in ["w2", "w3"] {
+        assert!(test.task(1).is_live());
+        let (witness, storage) = (test.worker(name).id, &test.cluster.fleet.view.storage);
+        let mut report = storage[&witness].report.clone();
+        report.unreachable.extend(storage[&writer].node);
+        test.report_storage(witness, report);
+        test.converge();
+    }
+    assert_ne!(test.replica_set().writer, writer);
+    assert_eq!([1, 2].map(|id| test.task(id).desired), [Desired::Stop; 2]);
+}
+
+#[test]
 fn a_drain_moves_the_writer_after_its_last_task_and_no_replica() {
     let mut test = TestFleet::with_replicas(&FOUR);
     test.apply_ok(Command::WorkerSet {
