@@ -356,4 +356,29 @@ async fn a_copy_repairs_a_lost_image_and_equals_the_offline_image() {
     cluster.stop(1).await;
     crate::offline::recover(&dir, GROUP, &out).unwrap();
     assert!(std::fs::read(out).unwrap() == copy);
+
+    // A disk has garbled the sector that it was about to write, so the replica was set aside.
+    let (aside, out) = (dir.join("damaged-1"), cluster.dir.path().join("salvaged"));
+    std::fs::rename(dir.join("groups"), &aside).unwrap();
+    garble_log_tail(&aside.join("log"));
+    assert!(crate::offline::list(&aside).unwrap().contains_key(&GROUP));
+    let (_, is_log_corrupt) = crate::offline::recover(&aside, GROUP, &out).unwrap();
+    assert!(is_log_corrupt && std::fs::read(out).unwrap() == copy);
+}
+
+/// Garbles the sectors that were not written for their segment.
+fn garble_log_tail(log: &std::path::Path) {
+    for name in host::datadir::entry_names(log).unwrap() {
+        let Some(Ok(segment)) = name.get(..20).map(str::parse::<u64>) else {
+            continue;
+        };
+        let mut bytes = std::fs::read(log.join(&name)).unwrap();
+        for sector in bytes.chunks_mut(512).rev() {
+            if sector[8..16] == segment.to_le_bytes() {
+                break;
+            }
+            sector[0] ^= 1;
+        }
+        std::fs::write(log.join(name), bytes).unwrap();
+    }
 }
