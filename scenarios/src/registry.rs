@@ -169,6 +169,7 @@ const FILES: &[(&str, &str)] = files![
     "streams-removed-restarts",
     "machines",
     "machines-volumes",
+    "volume-storage-fails",
     "machine-operations",
     "stacks-link-cut",
     "short-keys",

@@ -2,10 +2,11 @@
 //! and allows faults at a rate at which no scheduler would keep a task running.
 //!
 //! Reading order: `machine`, a storage process; `placement`, which stands in for the managers;
-//! `writer`, the workload; `faults` and `slow_net`; `check`, the rules besides
+//! `writer`, the workload; `faults`, `disks` and `slow_net`; `check`, the rules besides
 //! [`workloads::blocks`].
 
 mod check;
+mod disks;
 mod faults;
 mod machine;
 mod placement;
@@ -134,8 +135,12 @@ impl Run {
             return Ok(());
         }
         // Rebuilds must complete under load, but that overwrites their mistakes.
+        let is_simple = self.volumes == 1 && faults.corrupt.is_none();
         if self.rng.random_bool(0.5) {
             self.until_healthy().await?;
+            if is_simple && self.rng.random_bool(0.5) {
+                self.roll_back_disk().await?;
+            }
         }
         self.has_load = false;
         self.writers.retain(Writer::is_current);
@@ -145,6 +150,9 @@ impl Run {
         self.until_healthy().await?;
         let took_ms = (shared.recorder.now() - shared.plan.duration).as_secs_f64() * 1e3;
         report.measures.insert("recovered_ms".to_owned(), took_ms);
+        if is_simple && self.machines.len() > 3 && self.rng.random_bool(0.5) {
+            self.move_off_full_disks().await?;
+        }
         let mut images = Vec::new();
         for volume in 0..self.volumes {
             images.push(self.check_replicas(volume).await?);
