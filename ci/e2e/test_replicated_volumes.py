@@ -93,7 +93,7 @@ def test_the_task_follows_its_volumes(cluster, how):
     inside(old, "echo kept > /b/file; sync /b/file /b")
     began = time.monotonic()
     if how == "drain":
-        cluster.cli(f"node drain {old.name}")
+        assert "cannot move" not in cluster.cli(f"node drain {old.name}")
     else:
         old.power_off()
     new = writer(cluster, other_than=old)

@@ -57,7 +57,7 @@ pub enum Reason {
         volume: String,
         /// Name of the worker that holds the volume.
         worker: String,
-        /// Why that worker accepts no tasks. May be empty.
+        /// Why that worker accepts no tasks, or keeps the volume. May be empty.
         unavailable_reason: &'static str,
     },
     /// A new volume must be placed with one that is on another worker.
@@ -404,6 +404,9 @@ fn volume_fits(
         Some((Status::Down, _)) => "which is down",
         Some((Status::Joining, _)) => "which is joining",
         Some((Status::Ready, Availability::Drain)) => "which is drained",
+        Some((Status::Ready, Availability::Active)) if view.is_replicated(mount) => {
+            "where tasks use it (`volume move` moves them together)"
+        }
         Some((Status::Ready, Availability::Active)) => "",
     };
     Err(Reason::VolumeElsewhere {
