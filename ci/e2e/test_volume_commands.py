@@ -72,3 +72,21 @@ def test_only_an_operator_continues_from_the_last_replica(cluster):
     cluster.cli("volume promote s-a --lose-writes")
     expect_status(cluster, a="healthy")
     cluster.cli("service exec s-app -- cat /a/file", "kept", 60)
+
+
+def test_the_last_of_three_machines_recovers_without_a_backup(cluster):
+    write_file(a={})
+    cluster.cli("apply --replicate-volumes --wait")
+    expect_status(cluster, a="healthy")
+    cluster.cli("service exec s-app -- sh -c 'echo kept > /a/file; sync /a/file /a; sleep 2'")
+    for machine in cluster:
+        machine.power_off()
+    survivor = cluster["m2"]
+    (survivor.data / "manager").rename("old")
+    survivor.cli(f"cluster recover old --config {survivor.data}/node.toml --yes --accept-loss")
+    survivor.boot()
+    survivor.cli("backup adopt --yes", seconds=60)
+    for name in "m1", "m3":
+        survivor.cli(f"node rm --force {name}")
+    survivor.cli("volume promote s-a --lose-writes", seconds=60)
+    survivor.cli("service exec s-app -- cat /a/file", "kept", 60)
