@@ -16,8 +16,12 @@ use std::path::Path;
 use xxhash_rust::xxh3::Xxh3;
 
 const BLOCK_BYTES: usize = 64 << 10;
+/// Attributes that archives leave out, although applications keep data in them: Samba its ACLs, and
+/// a nested container engine the directories that a layer replaces.
+const UNCOPIED_ATTRIBUTES: [&str; 2] = ["security.NTACL", "trusted.overlay.opaque"];
 
-/// A volume that no task has used lacks `top`, and equals any empty one.
+/// A volume that no task has used lacks `top`, and equals any empty one. Fails if deleting
+/// the tree would lose data that no copy can have.
 pub(super) fn of_tree(top: &Path) -> io::Result<u128> {
     if !top.try_exists()? {
         return Ok(0);
@@ -30,7 +34,8 @@ pub(super) fn of_tree(top: &Path) -> io::Result<u128> {
             _ if entry.event == Event::Leave => continue,
             FileType::Directory => false,
             FileType::RegularFile | FileType::Symlink | FileType::Fifo => stat.st_nlink > 1,
-            _ => continue, // Sockets and devices are not copied.
+            FileType::Socket => continue, // Its server creates it again.
+            _ => return Err(about(entry.path, &not_copied("this device file"))),
         };
         count += 1;
         // The link count would not do, because it includes links outside the volume.
@@ -72,8 +77,13 @@ fn add_inode(checksum: &mut Xxh3, entry: &Entry<'_>) -> io::Result<()> {
 fn add_attributes(checksum: &mut Xxh3, file: &File) -> io::Result<()> {
     let mut list = vec![0_u8; ATTRIBUTE_BYTES_MAX];
     let length = rustix::fs::flistxattr(file, &mut list[..]).unwrap_or(0);
-    let names = list[..length].split(|byte| *byte == 0);
-    for name in BTreeSet::from_iter(names.filter(|name| is_kept(name))) {
+    let names: BTreeSet<&[u8]> = list[..length].split(|byte| *byte == 0).collect();
+    for name in UNCOPIED_ATTRIBUTES {
+        if names.contains(name.as_bytes()) {
+            return Err(not_copied(&format!("its attribute {name}")));
+        }
+    }
+    for name in names.into_iter().filter(|name| is_kept(name)) {
         let mut value = vec![0_u8; ATTRIBUTE_BYTES_MAX];
         let length = rustix::fs::fgetxattr(file, name, &mut value[..])?;
         checksum.update(name);
@@ -103,6 +113,12 @@ fn add_contents(checksum: &mut Xxh3, file: &File) -> io::Result<()> {
     Ok(())
 }
 
+fn not_copied(what: &str) -> io::Error {
+    io::Error::other(format!(
+        "a conversion would lose {what}: remove it, or use `x-replicated` to keep the volume as it is"
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -121,6 +137,18 @@ mod tests {
         assert_eq!(checksum(), sparse);
         std::fs::rename(&path, dir.path().join("b")).unwrap();
         assert_ne!(checksum(), sparse);
+    }
+
+    #[test]
+    fn data_that_no_copy_has_is_refused() {
+        use rustix::fs::{CWD, Mode, XattrFlags, mknodat, setxattr};
+        let [a, b] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        // Both may need root.
+        let whiteout = a.path().join("whiteout");
+        let made = mknodat(CWD, whiteout, FileType::CharacterDevice, Mode::RUSR, 0);
+        assert_eq!(of_tree(a.path()).is_err(), made.is_ok());
+        let set = setxattr(b.path(), "security.NTACL", b"1", XattrFlags::empty());
+        assert_eq!(of_tree(b.path()).is_err(), set.is_ok());
     }
 
     #[test]
