@@ -244,6 +244,8 @@ async fn a_successor_reads_all_flushed_writes_and_fences_the_old_writer() {
     cluster.stop(1).await;
     let second = cluster.attach(2, 2).await;
     cluster.check(&second, 10).await;
+    cluster.write(&second, 0).await; // Its first chunk is sent as a discard.
+    cluster.check(&second, 0).await;
     cluster.write(&second, 50).await;
 
     let third = cluster.attach(3, 3).await;
