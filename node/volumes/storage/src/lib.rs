@@ -163,6 +163,8 @@ fn limit_knobs(knobs: Knobs) -> Knobs {
         uncommitted_bytes_max: knobs.uncommitted_bytes_max.min(16 << 20),
         frame_bytes_max: knobs.frame_bytes_max.min(8 << 20),
         peer_idle_timeout: knobs.peer_idle_timeout.min(Duration::from_millis(2_500)),
+        // The next flush usually carries the commit index, which halves the number of messages.
+        commit_broadcast_delay: knobs.commit_broadcast_delay.max(Duration::from_millis(10)),
         ..knobs
     }
 }
