@@ -31,11 +31,11 @@ cache=/sys/block/${loop##*/}/queue/write_cache
 if grep -qs through "$cache"; then echo write back >"$cache"; fi"#;
 /// The volume is all zeros, so inode tables and journal need no writes. The features are listed
 /// because this machine's defaults may be too new for the kernel of the next writer. A small
-/// journal bounds the time of a failover.
+/// journal bounds the time of a failover. It has as many inodes as a local volume of its size.
 const FORMAT: &str = r#"journal=; [ "$(stat -c %s "$2")" -lt 4000000000 ] || journal=-Jsize=64
 features=none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg
 features=$features,sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum
-mkfs.ext4 -q -F -m 0 -b 4096 -i 16384 -I 256 $journal -O $features \
+mkfs.ext4 -q -F -m 0 -b 4096 -i 8192 -I 256 $journal -O $features \
     -E nodiscard,lazy_itable_init=1,lazy_journal_init=1 "$loop""#;
 /// The kernel counts the block groups before it replays the journal. After a power cut during
 /// growth it would miss some, and crash at the next resize. So e2fsck replays the journal if the

@@ -115,7 +115,7 @@ fn add_contents(checksum: &mut Xxh3, file: &File) -> io::Result<()> {
 
 fn not_copied(what: &str) -> io::Error {
     io::Error::other(format!(
-        "a conversion would lose {what}: remove it, or use `x-replicated` to keep the volume as it is"
+        "a conversion would lose {what}: remove it, or keep the volume with `x-replicated`"
     ))
 }
 
