@@ -39,7 +39,11 @@ impl Faults {
             corrupt: enabled.contains(&VolumeFault::Corrupt).then_some(machine),
             enabled,
             active: Vec::new(),
-            next_at: Duration::from_millis(run.rng.random_range(0..3_000)),
+            next_at: run
+                .shared
+                .plan
+                .duration
+                .mul_f64(run.rng.random::<f64>() / 3.0),
         }
     }
 

@@ -244,6 +244,15 @@ impl Run {
 
     async fn until(&mut self, what: &str, holds: impl Fn(&Run) -> bool) -> Result<(), Failure> {
         let limit = Duration::from_secs(self.shared.settings.recovery_s);
+        self.within(limit, what, holds).await
+    }
+
+    async fn within(
+        &mut self,
+        limit: Duration,
+        what: &str,
+        holds: impl Fn(&Run) -> bool,
+    ) -> Result<(), Failure> {
         let end = self.shared.recorder.now() + limit;
         while !holds(self) {
             if self.shared.recorder.now() >= end {
@@ -290,10 +299,16 @@ impl Run {
                 == holders
         })
         .await?;
+        // Only the scrub finds a corrupt block that nobody reads, and it may just have passed it.
+        let bytes = (self.volumes * image.len()) as u64;
+        let round_s = bytes / shared.plan.knobs.stream_scrub_bytes_per_s.max(1);
+        let limit = Duration::from_secs(shared.settings.recovery_s + 2 * round_s);
         for holder in holders {
             let what = format!("the file on {} has all blocks", host_name(holder));
-            self.until(&what, |_| check::has_image(&shared, holder, volume, &image))
-                .await?;
+            self.within(limit, &what, |_| {
+                check::has_image(&shared, holder, volume, &image)
+            })
+            .await?;
         }
         self.until_healthy().await?;
         Ok(image)
