@@ -44,6 +44,10 @@ const RECOVER: &str = r#"blocks=$(od -An -tu4 -j1028 -N4 "$loop")
 if [ $((blocks * 4096)) -ne "$(stat -c %s "$2")" ]; then
     e2fsck -p -E journal_only "$loop" >&2 || [ $? -eq 1 ]
 fi"#;
+/// As at a boot, makes the safe repairs if the kernel has recorded an error in the superblock. If
+/// others remain, the intact files must still be readable.
+const REPAIR: &str = r#"state=$(od -An -tu2 -j1082 -N2 "$loop")
+[ $((state & 2)) -eq 0 ] || e2fsck -p "$loop" >&2 || true"#;
 const MOUNT: &str = r#"mkdir -p "$1"
 mount -n -w -t ext4 -o nodev,discard,noinit_itable,errors=remount-ro "$loop" "$1"
 sync "$loop""#;
@@ -107,7 +111,7 @@ pub(crate) async fn format_and_mount(image: &Path, dir: &Path) -> io::Result<()>
 }
 
 pub(crate) async fn mount(image: &Path, dir: &Path) -> io::Result<()> {
-    run(&[ATTACH, RECOVER, MOUNT].join("\n"), &[dir, image]).await
+    run(&[ATTACH, REPAIR, RECOVER, MOUNT].join("\n"), &[dir, image]).await
 }
 
 /// Makes the mounted file system as large as its image, if it is not.

@@ -1,6 +1,6 @@
 //! The device process: attaches a volume, mounts it, and enforces its lease on the tasks.
 
-use crate::guard::{Notice, RUN_GUARD};
+use crate::guard::{HEARTBEAT_INTERVAL, Notice, RUN_GUARD};
 use crate::protocol::{DeviceOptions, Paths, Request, Response, State, receive, send};
 use crate::{filesystem, fuse};
 use base::sync::lock;
@@ -69,6 +69,7 @@ pub async fn run_device(env: &Env, options: DeviceOptions) -> io::Result<()> {
         result = shared.run(env, &mut fence, &mut guard) => result,
         () = own_lock.removed() => Err(io::Error::other("its lock file was deleted")),
         () = shared.blocks_shutdown() => Err(io::Error::other("it had no quorum at shutdown")),
+        never = shared.send_heartbeats() => match never {},
     };
     fence.freeze(&lock(&shared.tasks)).ok(); // They are killed in any case.
     shared.publish(State::Ended(match &result {
@@ -161,6 +162,14 @@ impl Shared {
             if is_stuck && filesystem::is_shutting_down().await {
                 return;
             }
+        }
+    }
+
+    /// Must share a task with `enforce_lease`, whose progress it proves.
+    async fn send_heartbeats(&self) -> Infallible {
+        loop {
+            self.tell_guard(&Notice::Heartbeat).await.ok(); // `run` notices the guard's exit.
+            sleep(HEARTBEAT_INTERVAL).await;
         }
     }
 
