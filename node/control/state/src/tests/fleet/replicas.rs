@@ -398,3 +398,48 @@ fn an_idle_volume_leaves_a_worker_whose_storage_has_failed() {
     test.report_storage(test.worker("w1").id, report);
     assert_eq!(test.replica_set().writer, test.worker("w2").id);
 }
+
+fn convert(replicated: bool) -> Command {
+    Command::VolumeConvert {
+        name: "data".to_owned(),
+        replicated,
+        size_bytes: None,
+    }
+}
+
+fn transfer_obstacle(test: &TestFleet) -> Option<String> {
+    let fleet = &test.cluster.fleet;
+    fleet.transfer_obstacle(&fleet.view.volumes["data"])
+}
+
+#[test]
+fn a_transfer_gives_way_to_a_failover() {
+    let mut test = TestFleet::with_replicas(&THREE);
+    test.apply_ok(convert(false));
+    assert_eq!(transfer_obstacle(&test), None);
+    test.apply_ok(Command::WorkerReachability {
+        term: test.term,
+        worker: test.worker("w1").id,
+        epoch: test.worker("w1").epoch,
+        is_reachable: false,
+    });
+    assert!(transfer_obstacle(&test).unwrap().contains("w1"));
+}
+
+#[test]
+fn a_conversion_ends_when_it_has_filled_two_disks() {
+    let mut test = TestFleet::with_workers(&THREE);
+    test.create(with_volume(spec("db", 1), "data"));
+    test.converge();
+    test.report(1, State::Running);
+    test.apply_ok(convert(true));
+    test.run_storage();
+    for name in ["w2", "w3"] {
+        assert_eq!(transfer_obstacle(&test), None);
+        let worker = test.worker(name).id;
+        let mut report = test.cluster.fleet.view.storage[&worker].report.clone();
+        report.replicas[0].state = ReplicaState::DiskFull;
+        test.report_storage(worker, report);
+    }
+    assert!(transfer_obstacle(&test).unwrap().contains("w2, w3"));
+}
