@@ -110,7 +110,9 @@ def test_volumes_that_are_newer_than_the_backup_of_the_managers_are_recovered(cl
     m1.boot()
     join = re.search(r"seaworthy (join .*)", m1.cli("cluster invite --role manager"))[1]
     for name in "m2", "m3":
-        cluster[name].boot(join)
+        cluster[name].power_on(join)
+    for machine in cluster:
+        machine.wait_until_ready()
 
     # The managers still know the local copy of s-a, which the conversion has deleted.
     m1.cli("cluster health | cat", "is a copy of s-a", 40)
