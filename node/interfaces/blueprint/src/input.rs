@@ -321,7 +321,13 @@ impl Blueprint {
         let images = Inspection::of_stack(&stack, &mut file.specs, inspect);
         stack.link(&mut file.specs);
         if replicates {
-            stack.replicate_volumes(&mut file.specs);
+            let mut foreign = Vec::from_iter(stack.external_volumes.keys().cloned());
+            foreign.retain(|name| {
+                self.services.iter().any(|Service { spec, .. }| {
+                    spec.stack.as_ref() != Some(&stack.name) && spec.uses_volume(name, u32::MAX)
+                })
+            });
+            stack.replicate_volumes(&mut file.specs, &foreign);
         }
         for mount in file.specs.iter_mut().flat_map(|spec| &mut spec.volumes) {
             let mut known = self

@@ -186,8 +186,11 @@ impl Run<'_> {
             &self.existing,
             &self.surplus,
         )) {
+            let own = self.existing.iter().chain(&self.surplus);
+            let own = Vec::from_iter(own.map(|service| service.name.clone()));
+            let foreign = replication::foreign_volumes(&self.stack, &own, self.remote).await?;
             // The volumes of images follow the label that this sets.
-            self.stack.replicate_volumes(specs);
+            self.stack.replicate_volumes(specs, &foreign);
             replication::warn_about_exceptions(&self.stack, specs, self.context);
         }
         let images = StackImages {
