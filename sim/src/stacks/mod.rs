@@ -138,6 +138,15 @@ fn follow_states(cluster: &Cluster, observed: Arc<Mutex<Observed>>) {
             let before = old.fleet.view.volumes.get(&volume.name);
             let id = before.and_then(|it| Some(it.transfer.filter(|it| !it.is_import)?.copy.0));
             observed.failed_moves.extend(id.zip(volume.failure.clone()));
+            for known in before.into_iter().chain([volume]) {
+                if let Some(transfer) = known.transfer.filter(|_| known.is_replicated) {
+                    let ends = known.worker.into_iter().chain([transfer.to]);
+                    let mut workers = ends.filter_map(|end| view.workers.get(&end));
+                    if workers.any(|worker| worker.unreachable_ms.is_some()) {
+                        observed.interrupted_moves.insert(transfer.copy.0);
+                    }
+                }
+            }
         }
         for worker in view
             .workers

@@ -101,7 +101,10 @@ impl Operator {
             || actions
                 .any(|it| matches!(it, Action::DiskFull { .. } | Action::DiskSyncError { .. }));
         for (id, why) in &observed.failed_moves {
-            if !is_excused && !self.cancelled.borrow().contains(id) {
+            if !is_excused
+                && !observed.interrupted_moves.contains(id)
+                && !self.cancelled.borrow().contains(id)
+            {
                 self.cluster.recorder.fail(format!("move_given_up: {why}"));
             }
         }
