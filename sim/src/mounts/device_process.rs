@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// In a rehearsal, the measured time to mount ext4 with a small journal, or to unmount it.
-const MOUNT_TIME: Duration = Duration::from_millis(400);
+const MOUNT_TIME: Duration = Duration::from_millis(300);
 /// In a rehearsal, the syncs within this time share a commit, as in the journal of ext4.
 const GROUP_COMMIT_TIME: Duration = Duration::from_millis(5);
 

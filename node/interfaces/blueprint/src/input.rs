@@ -42,7 +42,7 @@ pub struct Input {
     #[arg(long)]
     pub replicate_volumes: bool,
     /// How long a service takes to start, such as web=8s; without a name, all others
-    /// [default: as measured in the export, or 2s, and 4s with a volume]
+    /// [default: as measured in the export, or 2s, and 3s with a volume]
     #[arg(long, value_name = "[SERVICE=]TIME", value_delimiter = ',', value_parser = start_time)]
     pub start_time: Vec<(Option<String>, u64)>,
     /// If the image of this service cannot be read, assume that it adds no VOLUME or HEALTHCHECK

@@ -33,8 +33,8 @@ pub const ZONE_LABEL: &str = "zone";
 /// How long a service takes to start if nobody has measured or stated it, milliseconds.
 pub const START_MS_DEFAULT: u64 = 2_000;
 /// What a program with data is assumed to need besides, for its recovery and its cold caches.
-/// Small databases of MariaDB and PostgreSQL take 1 to 2 s, and WordPress 3 s.
-pub const RECOVERY_MS: u64 = 2_000;
+/// Small databases of MariaDB and PostgreSQL take 0.5 to 2 s.
+pub const RECOVERY_MS: u64 = 1_000;
 
 /// A cluster. One that was read has a manager, unique names, valid specifications, and refers only
 /// to machines that exist and have the role.
