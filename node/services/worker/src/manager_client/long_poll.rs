@@ -10,11 +10,13 @@ use super::{Channel, Failure, ManagerClient, Registered};
 use api_types::operation::Response;
 use api_types::{Call, Operation};
 use base::sync::lock;
+use futures::future::OptionFuture;
 use rt::Instant;
 use std::time::Duration;
 
 /// Polls that have left the heartbeats' manager, which may be behind, return after this time.
-const RETURN_DELAY: Duration = Duration::from_secs(30);
+/// It is enough to connect and get a response. Meanwhile a failover can be seconds late.
+const RETURN_DELAY: Duration = Duration::from_secs(5);
 
 /// The manager that last responded to a heartbeat or report.
 #[derive(Clone, PartialEq)]
@@ -50,12 +52,10 @@ impl Affinity {
         has_changed
     }
 
-    fn on_response(&mut self, is_away: bool, now: Instant) {
-        if !is_away {
-            self.away_since = None;
-        } else if now.since(*self.away_since.get_or_insert(now)) >= RETURN_DELAY {
-            self.followed = None;
-        }
+    /// When the polls must return. None: they use the working manager.
+    fn deadline(&mut self, is_away: bool, now: Instant) -> Option<Instant> {
+        self.away_since = is_away.then_some(self.away_since.unwrap_or(now));
+        self.away_since.map(|since| since.plus(RETURN_DELAY))
     }
 }
 
@@ -82,16 +82,21 @@ impl ManagerClient {
             polls.disconnect(false);
             polls.turn = lock(&self.managers).turn_of(&working.address, working.turn);
         }
-        let response = tokio::select! {
+        let is_away = self.manager(polls) != working.address;
+        let deadline = polls.affinity.deadline(is_away, self.clock.now());
+        let returning = OptionFuture::from(deadline.map(|at| self.clock.sleep_until(at)));
+        tokio::select! {
             biased; // A response is never thrown away.
-            response = self.send_request(polls, call, limit) => response,
-            _ = changes.changed() => Err(Failure::TryNext("heartbeats have moved on".to_owned())),
-        };
-        if response.is_ok() {
-            let is_away = polls.manager != working.address;
-            polls.affinity.on_response(is_away, self.clock.now());
+            response = self.send_request(polls, call, limit) => return response,
+            _ = changes.changed() => {}
+            Some(()) = returning => {}
         }
-        response
+        // This manager has not failed, so the backoff must not grow.
+        polls.attempts.reset();
+        polls.affinity = Affinity::default();
+        Err(Failure::TryNext(
+            "heartbeats go to another manager".to_owned(),
+        ))
     }
 }
 
@@ -108,11 +113,11 @@ mod tests {
         let (mut affinity, start) = (Affinity::default(), Instant::default());
         assert!(affinity.follow(&working("a:1")));
         assert!(affinity.follow(&working("b:1")));
-        affinity.on_response(true, start);
         assert!(!affinity.follow(&working("b:1")));
-        affinity.on_response(true, start.plus(RETURN_DELAY));
-        assert!(affinity.follow(&working("b:1")));
-        affinity.on_response(true, start.plus(2 * RETURN_DELAY));
-        assert!(!affinity.follow(&working("b:1")));
+        let end = start.plus(RETURN_DELAY);
+        assert_eq!(affinity.deadline(true, start), Some(end));
+        assert_eq!(affinity.deadline(true, end), Some(end));
+        assert_eq!(affinity.deadline(false, end), None);
+        assert_eq!(affinity.deadline(true, end), Some(end.plus(RETURN_DELAY)));
     }
 }
