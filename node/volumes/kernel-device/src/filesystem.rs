@@ -102,7 +102,11 @@ mount -n -t ext4 -o loop,nodev,nosuid,noexec,noatime,noinit_itable "$2" "$1""#;
 
 /// Detaches whatever is mounted at `path`, and removes the mount point.
 pub async fn unmount(path: &Path) -> io::Result<()> {
-    run(UNMOUNT, &[path]).await
+    // After a reboot nothing is mounted. Otherwise these fail, without touching the mount.
+    match std::fs::remove_dir(path).or_else(|_| std::fs::remove_file(path)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => run(UNMOUNT, &[path]).await,
+        _ => Ok(()),
+    }
 }
 
 /// Destroys the contents of `image`.
