@@ -13,7 +13,6 @@ mod floating_ips;
 mod invariants;
 mod plan;
 mod preparations;
-mod recovered_volumes;
 mod register;
 mod replica_sets;
 mod replication;

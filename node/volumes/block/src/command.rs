@@ -27,9 +27,9 @@ pub enum Command {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Envelope {
+struct Envelope {
     #[prost(oneof = "Command", tags = "1, 2, 3, 4, 5, 6")]
-    pub(crate) command: Option<Command>,
+    command: Option<Command>,
 }
 
 impl Command {

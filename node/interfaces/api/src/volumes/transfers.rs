@@ -194,10 +194,7 @@ impl Work<'_> {
         if let Some(worker) = fleet.volume_holders(name).find_map(|task| task.worker) {
             check_ready(&fleet, worker)?;
         }
-        match fleet.transfer_obstacle(&self.volume) {
-            Some(why) => Err(Error::new(Code::Conflict, why)),
-            None => Ok(fleet),
-        }
+        Ok(fleet)
     }
 
     async fn copy(&self) -> Result<(), Error> {

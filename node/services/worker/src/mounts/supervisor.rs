@@ -200,10 +200,8 @@ impl Supervisor {
                 .ok()
                 .flatten()
                 .map(|stat| (stat.f_bavail, stat.f_blocks));
-            let growth_error = device.growth_error().await;
             self.mounts.table.send_if_modified(|table| {
-                let volume = table.volumes.entry(self.name.clone()).or_default();
-                (volume.space, volume.growth_error) = (space, growth_error);
+                table.volumes.entry(self.name.clone()).or_default().space = space;
                 false // Nobody waits for it.
             });
             self.mounts.env.clock.sleep(SPACE_INTERVAL).await;
