@@ -96,3 +96,12 @@ def test_a_silent_server_blocks_only_its_own_tasks(brick, new_cluster):
     assert run("find", "m1/data/worker/tasks", "-name", "starts").count("starts") == 1, "only `other` writes locally"
     ip("link set nas up")
     until("the second stack starts", lambda: (brick / "starts").stat().st_size > 1, 120)
+
+
+def test_a_network_volume_never_hides_a_local_one(new_cluster):
+    (machine,) = new_cluster(1)
+    write_file({})
+    machine.cli("apply --wait")
+    write_file(GLUSTER)
+    code, output = machine.try_cli("apply")
+    assert code != 0 and "would hide the files of volume s-data" in output, output

@@ -93,7 +93,7 @@ def test_the_task_follows_its_volumes(cluster, how):
     inside(old, "echo kept > /b/file; sync /b/file /b")
     began = time.monotonic()
     if how == "drain":
-        cluster.cli(f"node drain {old.name}")
+        assert "cannot move" not in cluster.cli(f"node drain {old.name}")
     else:
         old.power_off()
     new = writer(cluster, other_than=old)
@@ -172,3 +172,13 @@ def test_a_backup_pauses_nobody_and_is_restored_into_replicas(cluster):
     cluster.cli("service scale s-app=0")
     until("the volumes are unmounted", lambda: not any(other.pids("run-device") for other in cluster))
     cluster.cli("volume export s-b | tar -xO ./file", "unsynced")
+
+
+def test_an_external_volume_is_replicated_unless_others_use_it(cluster):
+    for name in "ab":
+        cluster.cli(f"volume create {name}")
+    other = {"image": "box", "volumes": ["b:/b"], "scale": 0}
+    registry.push("library/box:latest", registry.Layer(), Cmd=["true"])
+    cluster.apply(json.dumps({"name": "t", "services": {"other": other}, "volumes": {"b": {"external": True}}}))
+    machine = deploy(cluster, volume={"external": True})
+    assert inside(machine, 'grep -E "^/dev/loop[0-9]+ /[ab] " /proc/mounts | cut -d" " -f2') == "/a"

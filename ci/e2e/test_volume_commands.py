@@ -1,6 +1,7 @@
 """Replicated volumes as an operator sees them: the flag of `apply`, refusals, status and promotion."""
 
 import json
+import re
 from pathlib import Path
 
 from harness import Failure, registry, run, until
@@ -72,3 +73,54 @@ def test_only_an_operator_continues_from_the_last_replica(cluster):
     cluster.cli("volume promote s-a --lose-writes")
     expect_status(cluster, a="healthy")
     cluster.cli("service exec s-app -- cat /a/file", "kept", 60)
+
+
+def test_the_last_of_three_machines_recovers_without_a_backup(cluster):
+    write_file(a={})
+    cluster.cli("apply --replicate-volumes --wait")
+    expect_status(cluster, a="healthy")
+    cluster.cli("service exec s-app -- sh -c 'echo kept > /a/file; sync /a/file /a; sleep 2'")
+    for machine in cluster:
+        machine.power_off()
+    survivor = cluster["m2"]
+    (survivor.data / "manager").rename("old")
+    survivor.cli(f"cluster recover old --config {survivor.data}/node.toml --yes --accept-loss")
+    survivor.boot()
+    survivor.cli("backup adopt --yes", seconds=60)
+    for name in "m1", "m3":
+        survivor.cli(f"node rm --force {name}")
+    survivor.cli("volume promote s-a --lose-writes", seconds=60)
+    survivor.cli("service exec s-app -- cat /a/file", "kept", 60)
+
+
+def test_volumes_that_are_newer_than_the_backup_of_the_managers_are_recovered(cluster):
+    m1 = cluster["m1"]
+    write_file(a={})
+    m1.cli("apply --wait")
+    m1.cli("backup key > key.txt")
+    m1.cli("backup create --storage backups")
+    write_file(a={}, b={})
+    m1.cli("apply --replicate-volumes --wait")
+    m1.cli("service exec s-app -- sh -c 'echo converted > /a/file; echo new > /b/file; sync /a/file /a /b/file /b'")
+    expect_status(cluster, a="healthy", b="healthy")
+    for machine in cluster:
+        machine.power_off()
+        run("rm", "-r", machine.data / "manager")
+    m1.cli(f"backup restore --config {m1.data}/node.toml --adopt-workers --recovery-key-file key.txt --storage backups")
+    m1.boot()
+    join = re.search(r"seaworthy (join .*)", m1.cli("cluster invite --role manager"))[1]
+    for name in "m2", "m3":
+        cluster[name].power_on(join)
+    for machine in cluster:
+        machine.wait_until_ready()
+
+    # The managers still know the local copy of s-a, which the conversion has deleted.
+    m1.cli("cluster health | cat", "is a copy of s-a", 40)
+    m1.cli("volume ls | grep -c healthy", "2", 60)
+    orphan = m1.cli("volume ls | grep -o 'recovered-[0-9]*'").strip()
+    m1.cli(f"volume export {orphan} > a.tar")
+    m1.cli("volume import s-a --replace < a.tar")
+    m1.cli(f"volume rm {orphan}")
+    m1.cli("apply --replicate-volumes --wait")
+    m1.cli("service exec s-app -- cat /a/file /b/file", "converted\nnew", 60)
+    expect_status(cluster, a="healthy", b="healthy")

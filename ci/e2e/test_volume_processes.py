@@ -63,6 +63,22 @@ def test_a_file_that_was_never_synced_survives_after_a_few_seconds(cluster):
     inside(machine, "cat /b/file", "kept")
 
 
+def test_a_hung_device_or_a_failed_file_system_is_mounted_again(cluster):
+    machine = deploy(cluster)
+    expect_starts(machine, 1)
+    inside(machine, "sync /a/starts /a")
+    hung = set(machine.pids("run-device"))
+    machine.kill("run-device", signal.SIGSTOP)
+    until("the devices are killed", lambda: hung.isdisjoint(machine.pids("run-device")), 30)
+    expect_starts(machine, 2)
+    inside(machine, "sync /a/starts")
+    mount = f"{machine.data}/worker/mounts/s-b.*"
+    machine.inside(f"mount -o remount,abort {mount}")
+    expect_starts(machine, 3)
+    inside(machine, "echo > /b/file; sync /b/file")
+    assert "with errors" not in machine.inside(f"dumpe2fs -h $(findmnt -no SOURCE {mount})")
+
+
 def test_tasks_die_with_their_device_even_without_a_worker(cluster):
     machine = cut_off(cluster)
     devices = loop_devices(machine)

@@ -4,7 +4,9 @@ A transaction inserts a row, and increments a counter in place. So a lost commit
 half a transaction all show. Each database runs its own integrity check, too.
 """
 
+import collections
 import contextlib
+import glob
 import hashlib
 import itertools
 import os
@@ -22,8 +24,10 @@ name: db
 services:
   postgres:
     image: postgres:17
-    command: postgres -c shared_buffers=16MB -c checkpoint_timeout=30s -c max_wal_size=64MB
-    environment: {POSTGRES_PASSWORD: secret, POSTGRES_INITDB_ARGS: --data-checksums}
+    command: >-
+      postgres -c shared_buffers=16MB -c checkpoint_timeout=30s -c min_wal_size=2MB -c max_wal_size=4MB
+      -c recovery_init_sync_method=syncfs
+    environment: {POSTGRES_PASSWORD: secret, POSTGRES_INITDB_ARGS: --data-checksums --wal-segsize=1}
     ports: ["5432:5432"]
     volumes: ["postgres:/var/lib/postgresql/data"]
   mariadb:
@@ -39,6 +43,8 @@ volumes: {postgres: {}, mariadb: {}, sqlite: {}}
 SQLITE = """trap exit TERM
 for port in 7001 7002; do nc -ll -p $port -e sh -c "exec sqlite3 -batch -bail /data/$port.db 2>&1" & done; wait"""
 COUNTERS = 16
+# The pause between two commits, except in a burst.
+PAUSE_S = 0.5
 
 
 class Unavailable(Failure):
@@ -61,8 +67,9 @@ def create_all(address):
                 "select bt_index_check('commits_value', true); select * from verify_heapam('commits');"
                 "select * from verify_heapam('counters');")
     sqlite = "pragma busy_timeout = 20000; pragma synchronous = extra; pragma journal_mode ="
+    psql = max(glob.glob("/usr/lib/postgresql/*/bin/psql"))  # Debian's wrapper is slow.
     return [
-        Database("PostgreSQL", address, "psql -qAtX -v ON_ERROR_STOP=1 postgresql://postgres:secret@{}", postgres, ""),
+        Database("PostgreSQL", address, psql + " -qAtX -v ON_ERROR_STOP=1 postgresql://postgres:secret@{}", postgres, ""),
         Database("MariaDB", address, "mariadb --no-defaults -BNn --skip-reconnect -h {} blog",
                  "check table commits, counters extended;", "blog.commits check status OK blog.counters check status OK"),
         Database("SQLite with WAL", address, "busybox nc {} 7001", "pragma integrity_check;", "ok", f"{sqlite} wal;"),
@@ -80,7 +87,10 @@ class Database:
     def __init__(self, name, address, client, check, intact, settings=""):
         self.name, self.address, self.client, self.settings = name, address, client, settings
         self.check, self.intact = check, intact
-        self.numbers, self.acknowledged, self.errors = itertools.count(1), [], []
+        self.numbers, self.acknowledged = itertools.count(1), []
+        # While it is set, the writer commits as fast as it can.
+        self.burst = threading.Event()
+        self.errors = collections.deque(maxlen=100)
         # Rows that were read must stay, even if their commit had no response.
         self.seen = set()
         # The writer then pauses. With SQLite's rollback journal, it would starve the reader.
@@ -107,10 +117,11 @@ class Database:
             thread.join()
 
     def write(self, stop, timeout):
-        while not stop.wait(0.3):
+        while not stop.wait(0.1):
             try:
                 with self.connect(timeout) as query:
-                    while not stop.wait(0.005):
+                    while not stop.wait(0.001):
+                        self.burst.wait(PAUSE_S)
                         if self.is_verifying:
                             continue
                         number = next(self.numbers)
@@ -118,7 +129,11 @@ class Database:
                               f"update counters set total = total + 1 where id = {number % COUNTERS}; commit;")
                         self.acknowledged.append(number)
             except Unavailable as error:
-                self.errors.append(error)
+                self.record(error)
+                self.burst.wait(4 * PAUSE_S)
+
+    def record(self, error):
+        self.errors.append(f"{time.strftime('%T', time.gmtime())} {error}")
 
     def verify(self, seconds):
         """Waits until the database responds. Raises `DataLoss`, or else its last error."""
@@ -127,7 +142,8 @@ class Database:
             try:
                 self.is_verifying = True
                 return self.verify_once(seconds)
-            except Unavailable:
+            except Unavailable as error:
+                self.record(error)
                 if time.monotonic() > end:
                     raise
                 time.sleep(0.5)

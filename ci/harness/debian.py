@@ -1,4 +1,4 @@
-"""A Debian 12 root directory for `servers`. Docker, ufw and firewalld are installed, but off."""
+"""A Debian 12 root directory for `servers`. Its Docker, firewalls and file servers are off."""
 
 import os
 import shutil
@@ -7,7 +7,8 @@ from pathlib import Path
 from . import ROOT, log, run
 
 PACKAGES = """systemd-sysv udev dbus kmod procps iproute2 nftables iptables crun catatonit curl
-    ca-certificates docker.io ufw firewalld linux-image-cloud-amd64 tiny-initramfs""".split()
+    ca-certificates docker.io ufw firewalld linux-image-cloud-amd64 tiny-initramfs
+    e2fsprogs nfs-kernel-server samba""".split()
 INITRAMFS = "mktirfs -m no -M no --include-modules=virtio_pci,virtio_blk -o /initrd $(ls /lib/modules)"
 
 

@@ -4,7 +4,7 @@ A stand-in has the real program, from a Debian package of this machine. It start
 that name does: with the same user, variables, ports and paths, as far as the checks use them.
 """
 import base64, glob, hashlib, http.server, io, json, os, re, shutil, ssl, subprocess, tarfile
-import threading
+import contextlib, threading
 from pathlib import Path
 
 from . import Failure
@@ -191,7 +191,8 @@ class Registry(http.server.BaseHTTPRequestHandler):
         self.send_header("Content-Length", len(data))
         self.end_headers()
         if self.command == "GET":
-            self.wfile.write(data)
+            with contextlib.suppress(OSError):  # The machine may lose power.
+                self.wfile.write(data)
 
     do_HEAD = do_GET
 

@@ -90,11 +90,14 @@ class Server:
         self.run(f"cd; echo {shlex.quote(compose)} >compose.yaml; timeout 300 seaworthy apply --wait")
 
     def reboot(self):
+        self.shut_down()
+        self.boot()
+
+    def shut_down(self, seconds=900):
         self.run("systemd-run --on-active=1 --timer-property=AccuracySec=1ms systemctl reboot")
-        until(f"{self.name} shuts down", lambda: self.process.poll() is not None, 900)
+        until(f"{self.name} shuts down", lambda: self.process.poll() is not None, seconds)
         run("sync", "--file-system", self.changes)
         self.power_off()
-        self.boot()
 
 
 class NamespaceServer(Server):

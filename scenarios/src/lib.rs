@@ -354,6 +354,10 @@ pub struct Generated {
     pub replicated_volumes: f64,
     /// The share of the operator's steps in such runs that convert the volumes of a stack.
     pub conversions: f64,
+    /// The share of all its steps that first grow a replicated volume.
+    pub resizes: f64,
+    /// The share of such runs that end with the loss of the replicas on two machines.
+    pub promotions: f64,
     /// Whether some seeds have more than a few clients and objects.
     pub scales: bool,
 }
@@ -529,6 +533,8 @@ impl Scenario {
             ("generated.builtin", generated.builtin),
             ("generated.replicated_volumes", generated.replicated_volumes),
             ("generated.conversions", generated.conversions),
+            ("generated.resizes", generated.resizes),
+            ("generated.promotions", generated.promotions),
         ];
         if let Some((name, share)) = shares
             .iter()

@@ -609,6 +609,8 @@ pub enum StorageCrash {
     Kill,
     /// SIGTERM, as in an upgrade.
     Stop,
+    /// SIGSTOP, until the time is over or its worker replaces it.
+    Hang,
     /// It is killed, and loses its directory with all replicas.
     Wipe,
 }

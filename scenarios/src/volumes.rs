@@ -21,6 +21,8 @@ pub struct VolumesAlone {
     pub image_copies: f64,
     /// Share of the runs with one volume (0 to 1) that end with the loss of two replicas.
     pub promotions: f64,
+    /// Share of these in which the last replica lags behind a running writer.
+    pub stale_promotions: f64,
     /// Time limit of each step of the recovery after the faults.
     pub recovery_s: u64,
 }
@@ -30,7 +32,7 @@ impl VolumesAlone {
         if self.machines.low < 3.0 || self.volumes.low < 1.0 || self.regions.low < 1.0 {
             return Err("volumes_alone needs at least 3 machines, 1 volume and 1 region");
         }
-        let shares = [self.image_copies, self.promotions];
+        let shares = [self.image_copies, self.promotions, self.stale_promotions];
         if !shares.iter().all(|share| (0.0..=1.0).contains(share)) {
             return Err("volumes_alone: image_copies and promotions are shares from 0 to 1");
         }

@@ -144,6 +144,26 @@ groups:
           summary: "{{ $value }} services have no task that runs"
           description: "`seaworthy cluster health` names them, `seaworthy service explain NAME` says why."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyservicedown
+      - alert: SeaworthyVolumeUnavailable
+        expr: >-
+          min by (cluster, kind) (seaworthy_health_conditions{
+          kind=~"volume_lost|volume_unavailable"}) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} replicated volumes have no quorum"
+          description: "`seaworthy cluster health` names them, and says what to do."
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyvolumeunavailable
+      - alert: SeaworthyVolumeAtRisk
+        expr: >-
+          min by (cluster, kind) (seaworthy_health_conditions{
+          kind=~"volume_degraded|volume_corrupt|volume_nearly_full|volume_cannot_grow|storage_disk_low"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Replicated volumes need attention: {{ $labels.kind }}"
+          description: "`seaworthy cluster health` names them, and says what to do."
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyvolumeatrisk
       - alert: SeaworthyMemoryShort
         expr: >-
           max by (cluster, instance) (seaworthy_health_conditions{kind="memory_short"}) > 0
@@ -174,6 +194,7 @@ groups:
       - alert: SeaworthyDegraded
         expr: >-
           max by (cluster, kind) (seaworthy_health_conditions{severity="failure",
+          kind!~"volume_lost|volume_unavailable",
           kind!~"no_leader|disk_full|site_not_writable|requests_fail|topic_unavailable|records_refused|service_down"}) > 0
         for: 5m
         labels: { severity: warning }

@@ -638,3 +638,21 @@ tests:
         eval_time: 8m
         exp_samples:
           - { labels: '{cluster="over"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_health_conditions{cluster="over",kind="volume_lost"}', values: '0+0x5 1+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="new",kind="volume_lost"}', values: '0+0x6 1+0x9' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyVolumeUnavailable",alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{cluster="over"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_health_conditions{cluster="over",kind="volume_degraded"}', values: '0+0x2 1+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="new",kind="volume_degraded"}', values: '0+0x3 1+0x9' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyVolumeAtRisk",alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{cluster="over"}', value: 1 }

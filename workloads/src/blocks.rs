@@ -162,6 +162,13 @@ impl History {
         Ok(())
     }
 
+    /// The successors of the latest writer may see any prefix of its writes.
+    pub fn forget_flushes(&mut self) {
+        if let Some(progress) = self.writers.last_mut() {
+            progress.kept_min = 0;
+        }
+    }
+
     /// Judges a read that has succeeded.
     pub fn read(&mut self, mark: Mark, first_block: u64, data: &[u8]) -> Result<(), String> {
         for (block, bytes) in (first_block..).zip(data.chunks_exact(BLOCK_BYTES)) {

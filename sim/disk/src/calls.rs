@@ -6,7 +6,7 @@ use crate::Rng;
 use crate::disk::{Path, Res};
 use crate::durable::SyncEnd;
 use crate::fault::{Fault, OpKind};
-use crate::file::PAGE;
+use crate::file::{PAGE, SECTOR};
 use crate::names::Ino;
 use crate::world::{FD_BASE, Inner, Op, Open, PREFIX, join};
 use libc::{EBADF, EINVAL, EIO, ENOENT, ENOSPC, c_int};
@@ -275,6 +275,10 @@ impl Inner {
         let upto = match fault {
             None | Some(Fault::Lie) => data.len(),
             Some(Fault::Short) => disk.rng.between(1, len).min(len) as usize,
+            // The kernel copies a page under its lock, so it never writes back half a sector.
+            Some(Fault::Crash(_)) if (offset | len).is_multiple_of(SECTOR as u64) => {
+                disk.rng.below(len + 1) as usize / SECTOR * SECTOR
+            }
             Some(Fault::Crash(_)) => disk.rng.below(len + 1) as usize,
             Some(_) => 0,
         };

@@ -3,7 +3,7 @@
 use crate::{Fault, Subject, Watched};
 use advice::State;
 use base::knobs::Knobs;
-use blueprint::{Blueprint, Machine, START_MS_DEFAULT, Topic};
+use blueprint::{Blueprint, Machine, RECOVERY_MS, START_MS_DEFAULT, Topic};
 use service::Spec;
 use service::graph::Graph;
 use service::spec::{Mode, PortMode};
@@ -99,8 +99,9 @@ impl Stage {
         let unknown = blueprint.services.iter().filter(|it| it.start_ms.is_none());
         let unknown = Vec::from_iter(unknown.map(|service| service.key().to_owned()));
         let assumed = format!(
-            "Without --start-time, these services start in {} s",
-            START_MS_DEFAULT / 1_000
+            "Without --start-time, these services start in {} s, or {} s with a volume",
+            START_MS_DEFAULT / 1_000,
+            (START_MS_DEFAULT + RECOVERY_MS) / 1_000
         );
         blueprint.note_names(&assumed, &unknown);
         let (graph, mut notes) = (blueprint.graph(), std::mem::take(&mut blueprint.notes));
@@ -331,7 +332,7 @@ impl StagedService {
             spec.placement.peer_group = Some(spec.name.clone());
         }
         avoid_node_ports(&mut spec, cluster);
-        let start_ms = service.start_ms.unwrap_or(START_MS_DEFAULT);
+        let start_ms = service.start_or_default_ms();
         let allowed_ms = spec.health.as_ref().map_or(u64::MAX, |health| {
             health
                 .interval_ms

@@ -17,10 +17,15 @@ use device::{Device, Lease, Limits};
 use mounter::{DeviceConfig, DeviceState, Outcome};
 use rt::net::BoxFuture;
 use scenarios::failure;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
+
+/// In a rehearsal, the measured time to mount ext4 with a small journal, or to unmount it.
+const MOUNT_TIME: Duration = Duration::from_millis(300);
+/// In a rehearsal, the syncs within this time share a commit, as in the journal of ext4.
+const GROUP_COMMIT_TIME: Duration = Duration::from_millis(5);
 
 /// A clone is the same process.
 #[derive(Clone)]
@@ -36,6 +41,8 @@ struct Shared {
     tasks: Mutex<Vec<TaskId>>,
     /// The device is closed before it has released its lease, and the process must outlast that.
     is_detaching: AtomicBool,
+    syncs_requested: AtomicU64,
+    syncs_committed: AtomicU64,
     device: OnceLock<Device>,
     mount: OnceLock<(tokio::sync::Mutex<FileSystem>, PageCache)>,
 }
@@ -50,6 +57,8 @@ impl DeviceProcess {
             state: watch::Sender::new(DeviceState::Attaching),
             tasks: Mutex::default(),
             is_detaching: AtomicBool::new(false),
+            syncs_requested: AtomicU64::new(0),
+            syncs_committed: AtomicU64::new(0),
             device: OnceLock::new(),
             mount: OnceLock::new(),
         }));
@@ -67,6 +76,11 @@ impl DeviceProcess {
 
     pub(super) fn dir(&self) -> &str {
         &self.0.dir
+    }
+
+    /// None until it is attached.
+    pub(super) fn size_bytes(&self) -> Option<u64> {
+        self.0.device.get().map(Device::size_bytes)
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -121,6 +135,7 @@ impl DeviceProcess {
 
     async fn run(&self) -> Result<(), device::Error> {
         let (host, device) = (&self.0.host, self.attach().await?);
+        self.rehearse_delay(MOUNT_TIME).await;
         if !device.is_formatted() {
             FileSystem::format(device).await?;
         }
@@ -177,13 +192,30 @@ impl DeviceProcess {
     async fn commit(&self) -> Result<(), device::Error> {
         let mounted = self.0.device.get().zip(self.0.mount.get());
         let (device, (file_system, cache)) = mounted.ok_or(device::Error::Closed)?;
+        let number = self.0.syncs_requested.fetch_add(1, Ordering::Relaxed);
         let (mut file_system, data) = (file_system.lock().await, self.0.host.data());
+        if self.is_rehearsal() && number < self.0.syncs_committed.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.rehearse_delay(GROUP_COMMIT_TIME).await;
+        let requested = self.0.syncs_requested.load(Ordering::Relaxed);
         let writes = data.model().writes(self.dir()).len();
         // Tasks die before they see an error.
         let result = file_system.commit(device, cache).await;
         result.inspect_err(|error| self.fail(*error))?;
+        self.0.syncs_committed.store(requested, Ordering::Relaxed);
         data.committed(self.dir(), writes, self.describe(&file_system));
         Ok(())
+    }
+
+    fn is_rehearsal(&self) -> bool {
+        self.0.host.cluster.plan.trial.is_some()
+    }
+
+    async fn rehearse_delay(&self, time: Duration) {
+        if self.is_rehearsal() {
+            madsim::time::sleep(time).await;
+        }
     }
 
     fn describe(&self, file_system: &FileSystem) -> Commit {
@@ -254,6 +286,7 @@ impl mounter::Device for DeviceProcess {
                     host.cluster.recorder.fail(failure);
                 }
                 this.commit().await?;
+                this.rehearse_delay(MOUNT_TIME).await;
             }
             this.0.is_detaching.store(true, Ordering::Relaxed);
             let result = match this.0.device.get() {

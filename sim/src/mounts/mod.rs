@@ -4,14 +4,17 @@
 //!   task --files--> page cache --blocks--> device --> storage process --Raft--> two others
 //! ```
 //!
-//! Reading order: `storage_process`; `device_process`; `file_system`, which stands in for ext4;
-//! `replicas`, the final check of the disks. [`crate::workers::volume_data`] judges the files.
+//! Reading order: `storage_process` and its `journal`; `device_process`; `file_system`, which
+//! stands in for ext4; `replicas`, the final check. [`crate::workers::volume_data`] judges the
+//! files.
 
 mod device_process;
 mod file_system;
+mod journal;
 mod replicas;
 mod storage_process;
 
+pub(crate) use journal::Journal;
 pub(crate) use replicas::check_replicas;
 pub(crate) use storage_process::DIR as STORAGE_DIR;
 
@@ -19,6 +22,7 @@ use crate::cluster::Cluster;
 use crate::env::io_thread::SimIoThreads;
 use crate::env::net::Owner;
 use crate::oracle::polls::PollCounter;
+use crate::trace::Level;
 use crate::workers::machine::Machine;
 use crate::workers::volume_data::VolumeData;
 use base::sync::lock;
@@ -37,7 +41,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use storage_process::{CONTROL_ADDRESS, Journal, StorageProcess};
+use storage_process::{CONTROL_ADDRESS, StorageProcess};
 use worker_protocol::assignment::Assignment;
 
 /// The processes and mounts of one machine. They outlive its worker, but not a power loss.
@@ -114,6 +118,17 @@ impl Mounts {
     }
 }
 
+/// Kills the storage process of `host`, and deletes its directory.
+pub(crate) fn wipe_storage(cluster: &Cluster, host: &str) {
+    if let Some(machine) = cluster.machine(host) {
+        machine.mounts().kill_storage(Duration::ZERO);
+        simdisk::disk(host).damage(STORAGE_DIR, simdisk::Damage::Remove);
+        cluster
+            .recorder
+            .log(host, Level::Story, "LOSES its replicas");
+    }
+}
+
 /// The replicated volumes of one process of a task.
 #[derive(Clone)]
 pub(crate) struct TaskMounts {
@@ -167,7 +182,7 @@ impl Host {
         let (world, recorder) = (&self.cluster.world, self.cluster.recorder.clone());
         let place = format!("{}/{owner:?}", self.name).to_lowercase();
         let spawner = Spawner::new(PollCounter::new(&place, &recorder));
-        let env = world.env(&self.name, Journal { recorder, place });
+        let env = world.env(&self.name, Journal::new(&recorder, &self.name, STORAGE_DIR));
         let disk = simdisk::disk(&self.name);
         let threads = SimIoThreads::new(env.rngs.clone(), simdisk::take_debt);
         Env {

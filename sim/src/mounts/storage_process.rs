@@ -2,12 +2,10 @@
 
 use super::Host;
 use crate::env::net::Owner;
-use crate::trace::{Level, Recorder, describe};
+use crate::trace::Level;
 use base::sync::lock;
 use madsim::runtime::Handle;
 use madsim::time::{sleep, timeout};
-use rt::Event;
-use rt::journal::JournalSink;
 use scenarios::{Action, failure};
 use std::io;
 use std::time::Duration;
@@ -95,6 +93,8 @@ impl StorageProcess {
         } = &self.host;
         cluster.world.network.process_killed(name, Owner::Storage);
         simdisk::disk(name).kill_owner(DIR);
+        // The executor drops the tasks of a node only when it would run them.
+        Handle::current().resume(self.node);
         Handle::current().kill(self.node);
         *lock(&machine.mounts().storage_down_until) = cluster.recorder.now() + down.max(EXIT_TIME);
     }
@@ -120,25 +120,5 @@ async fn run(host: Host, setup: storage::Setup, signals: watch::Receiver<()>) {
         });
     if let (Err(error), false) = (result, has_bad_disks) {
         recorder.fail(failure!("storage_halted: on {}: {error}", host.name));
-    }
-}
-
-/// Only logs: the Raft checker follows managers.
-pub(super) struct Journal {
-    pub(super) recorder: Recorder,
-    pub(super) place: String,
-}
-
-impl JournalSink for Journal {
-    fn record(&self, event: &Event) {
-        use Event::{Applied, Committed, Persisted, Proposed};
-        if !matches!(
-            event,
-            Applied { .. } | Committed { .. } | Persisted { .. } | Proposed { .. }
-        ) {
-            let group = event.group().map(|group| format!("{group}: "));
-            let text = group.unwrap_or_default() + &describe(event);
-            self.recorder.log(&self.place, Level::Detail, text);
-        }
     }
 }

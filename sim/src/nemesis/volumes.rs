@@ -2,6 +2,7 @@
 
 use super::Faults;
 use crate::mounts::STORAGE_DIR;
+use madsim::runtime::Handle;
 use rand::Rng;
 use scenarios::StorageCrash;
 use simdisk::{Damage, disk};
@@ -16,12 +17,20 @@ impl Faults {
         how: StorageCrash,
         down: Duration,
     ) {
-        let recorder = &self.cluster.recorder;
+        let (recorder, mut hung) = (&self.cluster.recorder, Vec::new());
         for name in names {
             let Some(machine) = self.cluster.machine(&name) else {
                 continue;
             };
             let has_ended = match how {
+                StorageCrash::Hang => {
+                    if let Some(node) = machine.mounts().storage_node() {
+                        self.log(&name, "its storage process HANGS".to_owned());
+                        Handle::current().pause(node);
+                        hung.push((machine, node));
+                    }
+                    continue;
+                }
                 StorageCrash::Stop => machine.mounts().stop_storage(down).await,
                 StorageCrash::Kill | StorageCrash::Wipe => machine.mounts().kill_storage(down),
             };
@@ -35,6 +44,13 @@ impl Faults {
             }
         }
         madsim::time::sleep(down).await;
+        for (machine, node) in hung {
+            match machine.mounts().storage_node() {
+                Some(running) if running == node => Handle::current().resume(node),
+                Some(_) => recorder.sometimes("a hung storage process was replaced"),
+                None => {}
+            }
+        }
     }
 
     pub(super) fn crash_devices(&self, names: Vec<String>) {

@@ -219,25 +219,6 @@ fn is_lasting(cluster: &Cluster, condition: &HealthCondition) -> bool {
         {
             true
         }
-        // Machines with replicas were removed, wiped, or stay down.
-        _ if matches!(
-            condition.kind,
-            ConditionKind::VolumeLost | ConditionKind::VolumeUnavailable
-        ) =>
-        {
-            let view = &state.fleet.view;
-            let set = view
-                .volumes
-                .get(&condition.object)
-                .and_then(|volume| view.replica_set(volume));
-            set.is_some_and(|set| {
-                let replicas = view.replicas(set);
-                let up = replicas
-                    .iter()
-                    .filter(|replica| replica.is_voter && !replica.worker.is_gone());
-                up.count() <= set.voters.len() / 2
-            })
-        }
         // Most replicas of a partition were lost with their managers.
         Subject::Topics => state.streams.partitions.iter().any(|(group, partition)| {
             partition.topic == condition.object

@@ -230,6 +230,19 @@ impl RaftChecker {
         }
     }
 
+    /// Election safety and state machine safety for a replica of a volume. It can be deleted and
+    /// return within one process, so its order is not checked. Flushes show its durability.
+    pub fn check_volume(&mut self, node: NodeId, event: &Event) {
+        if let Event::RoleChanged { group, .. }
+        | Event::Voted { group, .. }
+        | Event::Applied { group, .. }
+        | Event::SnapshotInstalled { group, .. } = event
+        {
+            self.check(node, event);
+            self.nodes.remove(&(node, *group));
+        }
+    }
+
     fn node(&mut self, node: NodeId, group: GroupId) -> &mut NodeState {
         self.nodes.entry((node, group)).or_default()
     }

@@ -88,7 +88,7 @@ pub(crate) async fn simulate(plan: &Plan, world: SimWorld, recorder: Recorder) -
     let choices = &plan.scenario.procedure;
     let mut rng = world.stream("procedure.kind");
     let procedure = choices[rng.random_range(0..choices.len())];
-    let plan = Plan {
+    let mut plan = Plan {
         streams: matches!(
             procedure,
             Procedure::RestoreTopics | Procedure::RecoverTopics | Procedure::RepairTopics
@@ -97,6 +97,10 @@ pub(crate) async fn simulate(plan: &Plan, world: SimWorld, recorder: Recorder) -
         two_versions: false,
         ..plan.clone()
     };
+    let tables = plan.scenario.service.clone().into_iter();
+    let specs = tables.filter_map(|table| table.try_into::<service::Spec>().ok());
+    let mut mounts = specs.flat_map(|spec| spec.volumes);
+    plan.generated.replicated_volumes = mounts.any(|mount| mount.replicated);
     let run = Run {
         script: Script::new("procedure", &plan, world.clone(), recorder.clone()),
         cluster: Cluster::start(&plan, "n", world, recorder),

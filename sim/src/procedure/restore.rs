@@ -5,6 +5,8 @@ use super::load::Load;
 use super::new_cluster::{NewCluster, OldCluster};
 use super::{Run, bugs, files};
 use crate::cluster::shell::{KEY_FILE, STORAGE, TERMINATED};
+use crate::mounts::{check_replicas, wipe_storage};
+use crate::run::ending::eventually;
 use crate::run::report::Report;
 use crate::streams::{CLIENT_TIMEOUT, StreamClients};
 use crate::workers;
@@ -284,6 +286,10 @@ pub(super) async fn with_workers(run: &Run, load: &Load, delay: Duration) -> Res
     run.step("A service is created after the backup.");
     let spec = service::Spec::new(LATE_SERVICE, &["sim", "ok"]);
     workers::send_command(cluster, fleet::Command::ServiceCreate { spec }).await;
+    let has_replicas = cluster.plan.generated.replicated_volumes;
+    if has_replicas {
+        change_replicas(run).await?;
+    }
     workers::wait_converged(cluster, "before the loss").await;
 
     run.step("All managers are lost.");
@@ -308,13 +314,45 @@ pub(super) async fn with_workers(run: &Run, load: &Load, delay: Duration) -> Res
     let began = run.now();
     workers::wait_registered_after(cluster, run.succeed("backup adopt --yes")).await?;
     workers::wait_converged(cluster, "after the adoption").await;
+    if has_replicas {
+        change_replicas(run).await?;
+    }
     run.measure("adoption_ms", run.now() - began);
     workers::check_stays_converged(cluster).await;
     run.succeed("node ls").await?;
     run.recorder.sometimes("workers were adopted");
     check_tasks(run, lost_at, |task| {
-        !task.needs_lease && task.service != LATE_SERVICE
+        !task.needs_lease
+            && task.service != LATE_SERVICE
+            && (!has_replicas || task.volumes.is_empty())
     })
+}
+
+/// Gives the replicated volumes other writers and members, which no backup knows.
+async fn change_replicas(run: &Run) -> Result<(), Failure> {
+    let cluster = &run.cluster;
+    wait_for_replicas(run).await?;
+    for _ in 0..run.draw(0..3) {
+        let worker = run.pick(&cluster.worker_names());
+        if run.draw(0..3) == 0 {
+            wipe_storage(cluster, &worker);
+        } else {
+            let state = workers::newest(cluster);
+            let name = run.pick(&Vec::from_iter(state.fleet.view.volumes.keys().cloned()));
+            run.command(&format!("volume move {name} {worker}")).await;
+        }
+        run.pause(3_000..4_000).await;
+        wait_for_replicas(run).await?;
+    }
+    Ok(())
+}
+
+async fn wait_for_replicas(run: &Run) -> Result<(), Failure> {
+    eventually(async || {
+        workers::check_converged(&run.cluster)?;
+        check_replicas(&run.cluster)
+    })
+    .await
 }
 
 /// The processes that `must_stay` are the same as at `lost_at`.

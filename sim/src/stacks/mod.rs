@@ -138,6 +138,15 @@ fn follow_states(cluster: &Cluster, observed: Arc<Mutex<Observed>>) {
             let before = old.fleet.view.volumes.get(&volume.name);
             let id = before.and_then(|it| Some(it.transfer.filter(|it| !it.is_import)?.copy.0));
             observed.failed_moves.extend(id.zip(volume.failure.clone()));
+            for known in before.into_iter().chain([volume]) {
+                if let Some(transfer) = known.transfer.filter(|_| known.is_replicated) {
+                    let ends = known.worker.into_iter().chain([transfer.to]);
+                    let mut workers = ends.filter_map(|end| view.workers.get(&end));
+                    if workers.any(|worker| worker.unreachable_ms.is_some()) {
+                        observed.interrupted_moves.insert(transfer.copy.0);
+                    }
+                }
+            }
         }
         for worker in view
             .workers
@@ -151,14 +160,13 @@ fn follow_states(cluster: &Cluster, observed: Arc<Mutex<Observed>>) {
                 .handed_over
                 .extend(services.map(|service| service.current.spec.name.clone()));
         }
-        // They also leave a worker whose storage process stays down.
+        // They also leave a worker whose storage process stays down or unreachable.
         for task in view
             .tasks
             .values()
             .filter(|task| task.has_only_replicated_volumes())
         {
-            let storage = task.worker.and_then(|id| view.storage.get(&id));
-            if storage.is_some_and(|storage| storage.report.error.is_some())
+            if view.has_lost_storage(task)
                 && let Some(service) = view.services.get(&task.service)
             {
                 observed
@@ -206,7 +214,8 @@ impl Workload for GeneratedStacks {
                 .check_converged(&cluster.process_log.launches(), cluster.recorder.now())?;
             images::check_standbys(&newest(cluster).fleet.view, &cluster.process_log.images)?;
             crate::traffic::floating_ip::check_settled(cluster)?;
-            self.check_cleaned_up()
+            self.check_cleaned_up()?;
+            self.operator.wipe_replicas()
         })
     }
 

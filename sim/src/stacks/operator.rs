@@ -119,6 +119,8 @@ pub(super) struct Operator {
     /// The transfers that it has tried to cancel.
     pub(super) cancelled: RefCell<BTreeSet<u64>>,
     pub(super) archive: RefCell<Option<Archive>>,
+    /// Whether two machines have lost their replicas at the end. None until that is drawn.
+    pub(super) has_wiped_replicas: Cell<Option<bool>>,
 }
 
 pub(super) fn service<O: Operation>(name: &str) -> Call<O> {
@@ -148,6 +150,7 @@ impl Operator {
             uploaded: RefCell::default(),
             cancelled: RefCell::default(),
             archive: RefCell::default(),
+            has_wiped_replicas: Cell::default(),
         }
     }
 
@@ -173,6 +176,11 @@ impl Operator {
                 let (plan, rng) = (&self.cluster.plan, &mut self.rng());
                 let converts = plan.generated.replicated_volumes
                     && rng.random_bool(plan.scenario.workload.generated.conversions);
+                if plan.generated.replicated_volumes
+                    && rng.random_bool(plan.scenario.workload.generated.resizes)
+                {
+                    self.grow_volume(rng).await;
+                }
                 let step = if converts {
                     Step::Convert
                 } else {

@@ -2,6 +2,7 @@
 
 use super::operator::Operator;
 use crate::cluster::shell::{STORAGE, Shell};
+use crate::mounts::{check_replicas, wipe_storage};
 use crate::recovery::run_until;
 use crate::recovery::storage::MemoryStorage;
 use crate::workers::volume_data::{Location, VolumeData, is_orphan, places};
@@ -15,7 +16,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use rand::Rng;
 use rand::seq::IteratorRandom;
-use scenarios::{Action, failure};
+use scenarios::{Action, Failure, failure};
 use scheduler::replicas::Redundancy;
 use std::io::{self, Read};
 use std::time::Duration;
@@ -60,6 +61,27 @@ impl Operator {
             .map(drop)
     }
 
+    pub(super) async fn grow_volume(&self, rng: &mut impl Rng) -> Option<()> {
+        let ((name, place), state) = (self.pick_volume(rng)?, newest(&self.cluster));
+        let (found, (stack, _)) = (state.fleet.view.volumes.get(&name)?, name.split_once('-')?);
+        // A local volume would get a size limit, which is not simulated.
+        if !place.is_replicated || found.transfer.is_some() || !self.model().is_replicated(stack) {
+            return None;
+        }
+        let size_bytes = found.size_bytes + rng.random_range(1..1_u64 << 32);
+        let request = MoveRequest {
+            node: None,
+            size_bytes: Some(size_bytes),
+        };
+        self.call(volume::<MoveVolume>(&name).body(&request))
+            .await?;
+        self.data().model().sizes.insert(place.dir, size_bytes);
+        self.cluster
+            .recorder
+            .sometimes("a replicated volume was grown");
+        Some(())
+    }
+
     async fn cancel(&self, name: &str, id: u64) -> Option<()> {
         self.cancelled.borrow_mut().insert(id);
         self.call(volume::<CancelTransfer>(name).with(&ARCHIVE, id))
@@ -79,7 +101,10 @@ impl Operator {
             || actions
                 .any(|it| matches!(it, Action::DiskFull { .. } | Action::DiskSyncError { .. }));
         for (id, why) in &observed.failed_moves {
-            if !is_excused && !self.cancelled.borrow().contains(id) {
+            if !is_excused
+                && !observed.interrupted_moves.contains(id)
+                && !self.cancelled.borrow().contains(id)
+            {
                 self.cluster.recorder.fail(format!("move_given_up: {why}"));
             }
         }
@@ -216,9 +241,36 @@ impl Operator {
         Some(())
     }
 
+    /// In some runs, two machines lose their replicas once all are current and idle. So the model
+    /// excuses nothing after the promotion. The error makes the cluster settle again.
+    pub(super) fn wipe_replicas(&self) -> Result<(), Failure> {
+        let (cluster, plan) = (&self.cluster, &self.cluster.plan);
+        if !plan.generated.replicated_volumes || self.has_wiped_replicas.get().is_some() {
+            return Ok(());
+        }
+        check_replicas(cluster)?;
+        let rng = &mut self.rng();
+        // The last replica could have corruption that nobody has found yet.
+        let wipes = rng.random_bool(plan.scenario.workload.generated.promotions)
+            && !plan.steps.iter().any(|planned| planned.is_destructive());
+        self.has_wiped_replicas.set(Some(wipes));
+        if !wipes {
+            return Ok(());
+        }
+        self.model().disturb_volumes();
+        for set in newest(cluster).fleet.view.replica_sets.values() {
+            cluster.recorder.volume_lost(set.group);
+        }
+        for host in cluster.worker_names().into_iter().choose_multiple(rng, 2) {
+            wipe_storage(cluster, &host);
+        }
+        Err(failure!("two machines have just lost their replicas"))
+    }
+
     /// A volume that was founded while a machine was down has two voters, and a lost disk takes its
     /// quorum. The other replica has all acknowledged writes, so the model excuses nothing.
     async fn promote_lone_replicas(&self) {
+        let is_wiped = self.has_wiped_replicas.get() == Some(true);
         let lost = || {
             let state = newest(&self.cluster);
             let view = &state.fleet.view;
@@ -226,12 +278,16 @@ impl Operator {
                 .volumes
                 .values()
                 .filter_map(|volume| view.replica_set(volume));
-            let lost = sets
-                .filter(|set| set.voters.len() == 2 && view.redundancy(set) == Redundancy::Lost);
+            let lost = sets.filter(|set| {
+                (is_wiped || set.voters.len() == 2) && view.redundancy(set) == Redundancy::Lost
+            });
             Vec::from_iter(lost.map(|set| set.volume.clone()))
         };
         // The managers may not know of a third voter yet.
-        wait_until(&self.cluster, Duration::from_secs(20), || lost().is_empty()).await;
+        wait_until(&self.cluster, Duration::from_secs(20), || {
+            is_wiped || lost().is_empty()
+        })
+        .await;
         for name in lost() {
             self.model().disturb_volumes();
             self.cluster

@@ -306,6 +306,16 @@ impl Recorder {
         self.lock().oracle.rebuilt(group, last, lost);
     }
 
+    /// Checks an event of the storage process `node`.
+    pub(crate) fn check_volume(&self, node: NodeId, event: &Event) {
+        self.lock().oracle.check_volume(node, event);
+    }
+
+    /// The last replica of a volume may lack entries that the others had applied.
+    pub(crate) fn volume_lost(&self, group: base::types::GroupId) {
+        self.rebuilt(group, NodeId(0), Vec::new());
+    }
+
     /// The journal of `name`. Events are checked once the id of the node is known.
     pub fn journal(&self, name: &str) -> NodeJournal {
         NodeJournal {

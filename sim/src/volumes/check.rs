@@ -2,11 +2,9 @@
 
 use super::machine::storage_dir;
 use super::{BLOCK, REGION_BLOCKS, Shared, group_id, host_name};
-use base::types::{GroupId, Index};
 use device::{Device, Lease};
-use rt::Event;
 use scenarios::{Failure, failure};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -23,6 +21,8 @@ pub(super) struct Model {
     /// As acknowledged to a writer, like the next field.
     pub(super) is_formatted: bool,
     pub(super) size_bytes: u64,
+    /// From the destruction of two replicas until the end of the writer.
+    pub(super) may_lose_writes: bool,
     attached_generation: u64,
     leases: Vec<watch::Receiver<Lease>>,
 }
@@ -42,6 +42,12 @@ impl Model {
         }
         self.leases.push(device.lease());
         Ok(self.history.attached())
+    }
+
+    /// Takes back all that was acknowledged to the latest writer, which has ended.
+    pub(super) fn accept_loss(&mut self) {
+        self.history.forget_flushes();
+        (self.may_lose_writes, self.is_formatted, self.size_bytes) = (false, false, 0);
     }
 
     /// Only the latest writer may run its tasks.
@@ -65,7 +71,6 @@ pub(super) struct Checks {
     pub(super) flushes: u64,
     /// The writes that have ever been durable on each machine's disk, in any file.
     durable: Vec<BTreeSet<Stamp>>,
-    state_hashes: BTreeMap<(GroupId, Index), u64>,
 }
 
 impl Checks {
@@ -79,7 +84,6 @@ impl Checks {
             operations: 0,
             flushes: 0,
             durable: vec![BTreeSet::new(); machines],
-            state_hashes: BTreeMap::new(),
         }
     }
 
@@ -120,36 +124,6 @@ impl Checks {
             }
         }
         Ok(())
-    }
-
-    pub(super) fn on_event(&mut self, event: &Event) -> Result<(), Failure> {
-        if let Event::Applied {
-            group,
-            index,
-            state_hash,
-            ..
-        }
-        | Event::SnapshotInstalled {
-            group,
-            index,
-            state_hash,
-        } = event
-            && *self
-                .state_hashes
-                .entry((*group, *index))
-                .or_insert(*state_hash)
-                != *state_hash
-        {
-            return Err(failure!(
-                SameState,
-                "replicas_differ: {group} at entry {index}"
-            ));
-        }
-        Ok(())
-    }
-
-    pub(super) fn forget_entries(&mut self) {
-        self.state_hashes.clear();
     }
 }
 

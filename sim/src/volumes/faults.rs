@@ -39,7 +39,11 @@ impl Faults {
             corrupt: enabled.contains(&VolumeFault::Corrupt).then_some(machine),
             enabled,
             active: Vec::new(),
-            next_at: Duration::from_millis(run.rng.random_range(0..3_000)),
+            next_at: run
+                .shared
+                .plan
+                .duration
+                .mul_f64(run.rng.random::<f64>() / 3.0),
         }
     }
 
@@ -123,9 +127,8 @@ fn inject(run: &mut Run, fault: Active, volume: usize) -> Option<()> {
         // One stays down, so the others must have all flushed writes.
         VolumeFault::PowerLossOfAll => (0..run.machines.len()).for_each(|each| run.cut_power(each)),
         VolumeFault::PowerLossInCall => {
-            // An interrupted write may end within a sector. Images must survive that, but the log's
-            // format assumes that sectors are atomic.
             let calls = [
+                (Some(OpKind::Write), ""),
                 (Some(OpKind::Sync), ""),
                 (Some(OpKind::Name), ""),
                 (None, "volume/"),

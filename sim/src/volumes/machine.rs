@@ -3,13 +3,14 @@
 use super::{Shared, host_name};
 use crate::env::io_thread::{SimIoThreads, slow_down_some_syncs};
 use crate::env::net::Owner;
-use crate::trace::{Level, NodeJournal};
+use crate::mounts::Journal;
+use crate::oracle::polls::{PollCounter, TaskCounts};
+use crate::trace::Level;
 use base::sync::lock;
 use madsim::runtime::Handle;
 use madsim::time::sleep;
 use rand::Rng;
-use rt::journal::JournalSink;
-use rt::{Event, IoThreads, Net};
+use rt::{IoThreads, Net, Spawner};
 use simdisk::{CrashMode, NameMode};
 use std::io;
 use std::path::PathBuf;
@@ -40,6 +41,7 @@ struct Process {
     node: madsim::task::NodeId,
     sigterm: Arc<Notify>,
     exited: oneshot::Receiver<()>,
+    tasks: PollCounter,
 }
 
 pub(super) struct Machine {
@@ -82,6 +84,13 @@ impl Machine {
     /// Whether the power has failed in a disk call.
     pub(super) fn has_lost_power(&self) -> bool {
         self.has_power && simdisk::disk(&self.name).is_down()
+    }
+
+    pub(super) fn tasks(&self) -> TaskCounts {
+        let process = self.process.as_ref();
+        process
+            .map(|process| process.tasks.alive())
+            .unwrap_or_default()
     }
 
     pub(super) fn supervise(&mut self) {
@@ -158,13 +167,16 @@ impl Machine {
         shared.recorder.log(&self.name, Level::Story, "is started");
         let node = Handle::current().create_node().name(&self.name).build();
         let (sigterm, (exit, exited)) = (Arc::new(Notify::new()), oneshot::channel());
+        let tasks = PollCounter::new(&self.name, &shared.recorder);
+        let spawner = Spawner::new(tasks.clone());
         self.process = Some(Process {
             node: node.id(),
             sigterm: Arc::clone(&sigterm),
             exited,
+            tasks,
         });
         drop(node.spawn(async move {
-            let result = run(&shared, number, sigterm).await;
+            let result = run(&shared, number, spawner, sigterm).await;
             shared.recorder.log(
                 &host_name(number),
                 Level::Story,
@@ -175,9 +187,14 @@ impl Machine {
     }
 }
 
-async fn run(shared: &Arc<Shared>, machine: usize, sigterm: Arc<Notify>) -> io::Result<()> {
+async fn run(
+    shared: &Arc<Shared>,
+    machine: usize,
+    spawner: Spawner,
+    sigterm: Arc<Notify>,
+) -> io::Result<()> {
     let name = host_name(machine);
-    let journal = Journal(shared.recorder.journal(&name), Arc::clone(shared));
+    let journal = Journal::new(&shared.recorder, &name, DIR);
     let mut env = shared.world.env(&name, journal);
     let net = Net::new(shared.world.network.driver_of(&name, Owner::Storage));
     let disk = simdisk::disk(&name);
@@ -185,6 +202,7 @@ async fn run(shared: &Arc<Shared>, machine: usize, sigterm: Arc<Notify>) -> io::
         .with_threads(shared.plan.storage_threads)
         .with_power_check(move || !disk.is_down());
     (env.net, env.io_threads) = (net.clone(), IoThreads::new(threads));
+    env.spawner = spawner;
     let setup = storage::Setup {
         peers: net.listen(&address(machine, PEER_PORT)).await?,
         devices: net.listen(&address(machine, DEVICE_PORT)).await?,
@@ -216,21 +234,5 @@ async fn relay(shared: Arc<Shared>, machine: usize, net: Net) -> Option<()> {
             return None;
         }
         sleep(SYNC_INTERVAL).await;
-    }
-}
-
-struct Journal(NodeJournal, Arc<Shared>);
-
-impl JournalSink for Journal {
-    fn record(&self, event: &Event) {
-        let Journal(trace, shared) = self;
-        trace.record(event);
-        if matches!(event, Event::SnapshotInstalled { .. }) {
-            shared.recorder.sometimes("a volume's replica was rebuilt");
-        }
-        let checked = lock(&shared.checks).on_event(event);
-        if let Err(failure) = checked {
-            shared.recorder.fail(failure);
-        }
     }
 }

@@ -2,10 +2,11 @@
 //! and allows faults at a rate at which no scheduler would keep a task running.
 //!
 //! Reading order: `machine`, a storage process; `placement`, which stands in for the managers;
-//! `writer`, the workload; `faults` and `slow_net`; `check`, the rules besides
+//! `writer`, the workload; `faults`, `disks` and `slow_net`; `check`, the rules besides
 //! [`workloads::blocks`].
 
 mod check;
+mod disks;
 mod faults;
 mod machine;
 mod placement;
@@ -26,7 +27,7 @@ use madsim::time::sleep;
 use placement::Placement;
 use rand::Rng;
 use scenarios::{Failure, VolumesAlone, failure};
-use simdisk::CrashMode;
+use simdisk::{CrashMode, Stall};
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -39,6 +40,8 @@ const TICK: Duration = Duration::from_millis(50);
 const BLOCK: u64 = BLOCK_BYTES as u64;
 const REGION_BLOCKS: u64 = 8;
 const EXTENT_BLOCKS: u64 = 512;
+/// Most tasks of an idle process from one place in the code: a few for each peer or volume.
+const IDLE_TASKS_MAX: usize = 12;
 
 /// What the tasks of a run share. Machines and volumes are known by their numbers, from zero.
 struct Shared {
@@ -105,7 +108,7 @@ pub(crate) async fn simulate(
         writers: Vec::new(),
         has_load: true,
     };
-    if let Err(failure) = run.run().await {
+    if let Err(failure) = run.run(report).await {
         recorder.fail(failure);
     }
     for machine in 0..machines {
@@ -117,7 +120,7 @@ pub(crate) async fn simulate(
 }
 
 impl Run {
-    async fn run(&mut self) -> Result<(), Failure> {
+    async fn run(&mut self, report: &mut Report) -> Result<(), Failure> {
         let shared = Arc::clone(&self.shared);
         let mut faults = Faults::new(self);
         while shared.recorder.now() < shared.plan.duration {
@@ -132,8 +135,12 @@ impl Run {
             return Ok(());
         }
         // Rebuilds must complete under load, but that overwrites their mistakes.
+        let is_simple = self.volumes == 1 && faults.corrupt.is_none();
         if self.rng.random_bool(0.5) {
             self.until_healthy().await?;
+            if is_simple && self.rng.random_bool(0.5) {
+                self.roll_back_disk().await?;
+            }
         }
         self.has_load = false;
         self.writers.retain(Writer::is_current);
@@ -141,15 +148,27 @@ impl Run {
         self.until("writers detach", |run| run.writers.is_empty())
             .await?;
         self.until_healthy().await?;
+        let took_ms = (shared.recorder.now() - shared.plan.duration).as_secs_f64() * 1e3;
+        report.measures.insert("recovered_ms".to_owned(), took_ms);
+        if is_simple && self.machines.len() > 3 && self.rng.random_bool(0.5) {
+            self.move_off_full_disks().await?;
+        }
         let mut images = Vec::new();
         for volume in 0..self.volumes {
             images.push(self.check_replicas(volume).await?);
         }
         if self.volumes == 1 && self.rng.random_bool(shared.settings.promotions) {
-            self.promote().await?;
+            let last = self.machine_for(0).ok_or("no replica is left")?;
+            if faults.corrupt.is_none() && self.rng.random_bool(shared.settings.stale_promotions) {
+                self.promote_stale(last).await?;
+            } else {
+                self.promote(last).await?;
+            }
+            images[0] = self.check_replicas(0).await?;
         } else if self.volumes == 1 && faults.corrupt.is_none() {
             faults.corrupt = self.rebuild_from_corrupt_leader().await?;
         }
+        self.until_idle().await?;
         // A repair is not synced, so a power loss may bring corruption back.
         let intact = (0..self.machines.len()).filter(|machine| Some(*machine) != faults.corrupt);
         let intact = Vec::from_iter(intact);
@@ -225,6 +244,15 @@ impl Run {
 
     async fn until(&mut self, what: &str, holds: impl Fn(&Run) -> bool) -> Result<(), Failure> {
         let limit = Duration::from_secs(self.shared.settings.recovery_s);
+        self.within(limit, what, holds).await
+    }
+
+    async fn within(
+        &mut self,
+        limit: Duration,
+        what: &str,
+        holds: impl Fn(&Run) -> bool,
+    ) -> Result<(), Failure> {
         let end = self.shared.recorder.now() + limit;
         while !holds(self) {
             if self.shared.recorder.now() >= end {
@@ -241,6 +269,15 @@ impl Run {
     async fn until_healthy(&mut self) -> Result<(), Failure> {
         let is_healthy = |run: &Run| lock(&run.shared.placement).is_healthy();
         self.until("three current replicas", is_healthy).await
+    }
+
+    async fn until_idle(&mut self) -> Result<(), Failure> {
+        let leaked = |run: &Run| {
+            let mut tasks = run.machines.iter().flat_map(Machine::tasks);
+            tasks.find(|(_, count)| *count > IDLE_TASKS_MAX)
+        };
+        let idle = self.until("tasks end", |run| leaked(run).is_none()).await;
+        idle.map_err(|_| failure!("resources_leak: the tasks {:?}", leaked(self)))
     }
 
     /// Reads the volume through a new device, and waits until each replica's file has that image.
@@ -262,10 +299,16 @@ impl Run {
                 == holders
         })
         .await?;
+        // Only the scrub finds a corrupt block that nobody reads, and it may just have passed it.
+        let bytes = (self.volumes * image.len()) as u64;
+        let round_s = bytes / shared.plan.knobs.stream_scrub_bytes_per_s.max(1);
+        let limit = Duration::from_secs(shared.settings.recovery_s + 2 * round_s);
         for holder in holders {
             let what = format!("the file on {} has all blocks", host_name(holder));
-            self.until(&what, |_| check::has_image(&shared, holder, volume, &image))
-                .await?;
+            self.within(limit, &what, |_| {
+                check::has_image(&shared, holder, volume, &image)
+            })
+            .await?;
         }
         self.until_healthy().await?;
         Ok(image)
@@ -290,21 +333,47 @@ impl Run {
         Ok(leader)
     }
 
-    /// Destroys two replicas of the only volume. The third has everything, so nothing may be lost.
-    async fn promote(&mut self) -> Result<(), Failure> {
-        let last = self.machine_for(0).ok_or("no replica is left")?;
+    /// Promotes a replica that lags behind the writer on its machine. Flushed writes may be lost,
+    /// but the device must then fail, and its successor must still find a prefix of them.
+    async fn promote_stale(&mut self, last: usize) -> Result<(), Failure> {
+        let shared = Arc::clone(&self.shared);
+        let generation = lock(&shared.checks).next_generation(0);
+        self.writers
+            .push(Writer::start(&shared, last, 0, generation));
+        self.until("the last replica applies an attach", |_| {
+            let placement = lock(&shared.placement);
+            placement
+                .find(0, |replica| replica.generation == generation)
+                .contains(&last)
+        })
+        .await?;
+        let lag = Duration::from_millis(self.rng.random_range(0..4_000));
+        let end = shared.recorder.now() + lag + TICK;
+        simdisk::disk(&host_name(last)).stall_until(Stall::Everything, end.as_nanos() as u64);
+        sleep(lag).await;
+        self.machines[last].kill();
+        lock(&shared.checks).volumes[0].may_lose_writes = true;
+        self.promote(last).await?;
+        self.writers.iter().for_each(Writer::stop);
+        self.until("the writer ends", |run| run.writers.is_empty())
+            .await?;
+        lock(&shared.checks).volumes[0].accept_loss();
+        Ok(())
+    }
+
+    /// Destroys the other two replicas of the only volume.
+    async fn promote(&mut self, last: usize) -> Result<(), Failure> {
         let holders = lock(&self.shared.placement).machines_of(0);
         for machine in holders.into_iter().filter(|machine| *machine != last) {
             self.wipe(machine);
         }
-        // The last replica may lack the final detach.
-        lock(&self.shared.checks).forget_entries();
+        self.shared.recorder.volume_lost(group_id(0));
         lock(&self.shared.placement).promote(0);
         self.until_healthy().await?;
         self.shared
             .recorder
             .sometimes("a volume's last replica was promoted");
-        self.check_replicas(0).await.map(drop)
+        Ok(())
     }
 }
 

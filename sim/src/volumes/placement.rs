@@ -72,6 +72,8 @@ impl Volume {
 pub(super) struct Placement {
     nodes: BTreeMap<usize, NodeId>,
     volumes: Vec<Volume>,
+    /// The machine that may find that it has lost entries, and become a new member.
+    pub(super) rolled_back: Option<usize>,
     /// Of the running processes.
     reports: BTreeMap<usize, Vec<ReplicaReport>>,
 }
@@ -125,6 +127,10 @@ impl Placement {
 
     pub(super) fn observe(&mut self, machine: usize, report: StorageReport) -> Result<(), Failure> {
         let node = NodeId(report.incarnation.0);
+        if self.rolled_back == Some(machine) && self.nodes.get(&machine) != Some(&node) {
+            self.rolled_back = None;
+            self.lose(machine);
+        }
         if *self.nodes.entry(machine).or_insert(node) != node {
             return Err(failure!(
                 "storage_lost: {} has given up its log",
@@ -194,6 +200,10 @@ impl Placement {
     pub(super) fn promote(&mut self, volume: usize) {
         let volume = &mut self.volumes[volume];
         volume.group.promotion = Some(volume.reported_at.0.0 + 1);
+    }
+
+    pub(super) fn is_settled(&self, volume: usize) -> bool {
+        self.volumes[volume].is_settled
     }
 
     pub(super) fn survives_loss(&self) -> bool {

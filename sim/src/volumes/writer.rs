@@ -118,6 +118,9 @@ async fn run(
         Err(End::Device(Error::Fenced)) if has_rival => {
             shared.recorder.sometimes("a volume's writer was fenced");
         }
+        Err(End::Device(Error::WritesLost)) if model.may_lose_writes => {
+            shared.recorder.sometimes("a device noticed lost writes");
+        }
         Err(end) => shared.recorder.fail(end),
     }
 }
@@ -312,6 +315,9 @@ impl Mount {
             self.device.flush().await?;
         }
         self.log(Level::Detail, &format!("has flushed {mark:?}"));
+        if self.model(|model| model.may_lose_writes) {
+            return Ok(()); // A promoted replica is the only voter at first.
+        }
         *lock(&self.flushed) = mark;
         lock(&shared.checks)
             .flushed(&stamps)
@@ -357,8 +363,9 @@ impl Mount {
     async fn check_copy(&self) -> Result<(), End> {
         let mark = *lock(&self.flushed);
         let copy = self.copy_image().await;
+        let is_durable = self.model(|model| !model.may_lose_writes);
         // Without the lease, it may have the writes of a successor.
-        let Some(image) = copy.filter(|_| self.has_lease()) else {
+        let Some(image) = copy.filter(|_| is_durable && self.has_lease()) else {
             return Ok(());
         };
         self.shared

@@ -277,7 +277,9 @@ fn on_unsuitable_worker(old: &ClusterState, cluster: &ClusterState, task: &Task)
         let mut later = cluster.events.range((old.index + 1, 0)..);
         let is_fenced = mount.replicated
             && !task.is_live()
-            && later.any(|(_, event)| event.kind == "volume.failover");
+            && later.any(|(_, event)| {
+                event.kind == "volume.failover" && event.message.contains(&mount.volume)
+            });
         if !is_fenced && lies.is_some_and(|lies| Some(lies) != task.worker) {
             violations.push(format!("its volume {} is on another worker", mount.volume));
         }

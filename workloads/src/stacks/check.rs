@@ -24,6 +24,8 @@ pub struct Observed {
     pub has_pauses: bool,
     /// Why the cluster has given up moves of volumes, by their ids.
     pub failed_moves: BTreeMap<u64, String>,
+    /// Moves of replicated volumes from or to an unreachable worker. They give way to a failover.
+    pub interrupted_moves: BTreeSet<u64>,
 }
 
 type Process = (TaskProcess, Launch);

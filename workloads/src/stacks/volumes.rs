@@ -21,6 +21,8 @@ pub struct Volumes {
     acknowledged: BTreeMap<String, usize>,
     /// Directories whose files were copied to their successors.
     moved: BTreeSet<String>,
+    /// By directory: the bytes to which the operator has grown a replicated copy.
+    pub sizes: BTreeMap<String, u64>,
     /// Volumes that the operator has tried to remove.
     pub removable: BTreeSet<String>,
     /// Machines that have died, or lost their disks.

@@ -3,10 +3,13 @@
 use crate::Input;
 use crate::forecast::{is_job, is_out, running};
 use crate::machines::{Domain, Machines};
+use advice::Remedy;
 use api_types::what_if::{Risk, ServiceEffect, ServiceOutage, StackRisk};
-use base::types::ServiceId;
+use base::types::{ServiceId, WorkerId};
 use scheduler::ClusterView;
+use scheduler::filter::Requirements;
 use scheduler::model::Service;
+use scheduler::usage::ClusterUsage;
 use service::graph::Graph;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,6 +49,60 @@ impl<'a> Callers<'a> {
         let name = self.view.services.get(&service).map_or("", name_of);
         let callers = self.graph.callers(name).into_iter();
         callers.take(CALLERS_MAX).map(str::to_owned).collect()
+    }
+
+    /// By service: the moves that spread peers evenly. Each counts on those before it.
+    pub(crate) fn peer_moves(
+        &self,
+        view: &ClusterView,
+        usage: &ClusterUsage,
+    ) -> BTreeMap<String, Remedy> {
+        let (mut counts, mut peers) = (BTreeMap::<(&String, WorkerId), usize>::new(), Vec::new());
+        for service in view.services.values() {
+            if let Some(group) = self.graph.peers(name_of(service)).first()
+                && service.current.spec.is_on_one_worker()
+                && let Some(task) = running(view, service.id).next()
+                && let Some(home) = task.worker
+            {
+                *counts.entry((group, home)).or_default() += 1;
+                peers.push((service, task, group, home));
+            }
+        }
+        let (mut usage, mut moves) = (usage.clone(), BTreeMap::new());
+        for (service, task, group, home) in peers {
+            let mut spec = service::Spec::clone(&service.current.spec);
+            if advice::has_host_mounts(&spec)
+                || spec.volumes.iter().any(|mount| mount.worker_path.is_some())
+            {
+                continue;
+            }
+            spec.volumes.clear(); // They move with it.
+            let need = Requirements::new(service.id, &spec);
+            let count = |id: WorkerId| counts.get(&(group, id)).copied().unwrap_or(0);
+            let target = view
+                .workers
+                .values()
+                .filter(|worker| {
+                    count(worker.id) + 1 < count(home)
+                        && need.fits(view, &usage, worker, task.slot).is_ok()
+                })
+                .min_by_key(|worker| count(worker.id));
+            let Some(target) = target else { continue };
+            *counts.entry((group, home)).or_default() -= 1;
+            *counts.entry((group, target.id)).or_default() += 1;
+            usage.place(task, target.id);
+            let remedy = Remedy::SeparatePeer {
+                volume: task.volumes.first().map(|mount| mount.volume.clone()),
+                machine: target.name.clone(),
+            };
+            moves.insert(spec.name.clone(), remedy);
+        }
+        moves
+    }
+
+    /// Whether `name` has declared or inferred peers.
+    pub(crate) fn has_peers(&self, name: &str) -> bool {
+        !self.graph.peers(name).is_empty()
     }
 
     /// Gives each service the longest outage among its own and those of its dependencies.

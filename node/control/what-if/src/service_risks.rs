@@ -79,8 +79,10 @@ pub(crate) fn add<'a>(
         Callers::new(input),
     );
     let usage = ClusterUsage::new(view, &settled.context);
-    let moves = Remedy::for_scattered_volumes(
-        services().map(|service| &*service.current.spec),
+    let mut moves = Remedy::for_scattered_volumes(
+        services()
+            .map(|service| &*service.current.spec)
+            .filter(|spec| !callers.has_peers(&spec.name)),
         |name| {
             let worker = view
                 .volumes
@@ -97,6 +99,7 @@ pub(crate) fn add<'a>(
             Some(usage.free(worker))
         },
     );
+    moves.extend(callers.peer_moves(view, &usage));
     for service in exposed.into_iter().chain(leased) {
         let (id, name) = (service.id, &service.current.spec.name);
         let mut causes = causes(machines, view, id);

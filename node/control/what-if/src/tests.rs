@@ -285,6 +285,35 @@ fn database_names_its_callers_and_is_never_scaled() {
     assert!(input.risk("service/db").effect.starts_with("Already now"));
 }
 
+#[test]
+fn peers_on_one_machine_are_told_to_move_apart() {
+    let mut input = cluster("a", 1);
+    for name in ["s-a", "s-b", "s-c"] {
+        input.service(name, 1, |spec| {
+            spec.stack = Some("s".to_owned());
+            spec.placement.peer_group = Some("brokers".to_owned());
+            if spec.name == "s-b" {
+                with_volume(spec);
+            }
+        });
+    }
+    assert!(!input.risk("service/s-a").advice.contains("away from"));
+    input.state.fleet.view.workers = cluster("abc", 1).state.fleet.view.workers;
+    assert!(
+        input
+            .risk("service/s-a")
+            .advice
+            .contains("service rebalance s-a")
+    );
+    assert!(
+        input
+            .risk("service/s-b")
+            .advice
+            .contains("volume move data m3")
+    );
+    assert!(!input.risk("service/s-c").advice.contains("away from"));
+}
+
 /// Five managers, and a database on m1 whose volume is also on m2 and m3.
 fn with_replicated_database(zones: &str) -> Input {
     let mut input = cluster(zones, 5);

@@ -48,6 +48,9 @@ pub struct Peer {
 pub struct Group {
     pub id: GroupId,
     pub volume: String,
+    /// Whether an import or a conversion is still writing this copy.
+    #[serde(default)]
+    pub is_partial: bool,
     pub size_bytes: u64,
     /// The first voters, two or three. Only a founder that has never reported its replica gets
     /// them. Any other missing replica starts without members, and waits for the leader.
@@ -74,7 +77,7 @@ pub struct Group {
 pub struct StorageReport {
     /// Set by the worker. It grows with each report of a registration, from 1.
     pub number: u64,
-    /// Set by the worker: why the process does not run. The fields below are then ignored.
+    /// Why the process does not run, or cannot use its disk. The fields below are then ignored.
     pub error: Option<String>,
     /// Of the storage directory. Its number is also the id of the node.
     pub incarnation: Incarnation,
@@ -86,12 +89,20 @@ pub struct StorageReport {
     pub replicas: Vec<ReplicaReport>,
     /// Those of the current [`DesiredState::discard`] that are durably gone, or never existed.
     pub discarded: BTreeSet<GroupId>,
+    /// The peers of its groups with which it has had no contact for several seconds.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unreachable: BTreeSet<NodeId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ReplicaReport {
     pub group: GroupId,
+    /// This and `is_partial` repeat the saved [`Group`], for managers that do not know it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub volume: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
     pub state: ReplicaState,
     /// The saved [`Group::version`].
     pub version: u64,
@@ -111,6 +122,9 @@ pub struct ReplicaReport {
     pub allocated_bytes: u64,
     /// The used space of the file system. The worker that has mounted it sets this.
     pub used_bytes: Option<u64>,
+    /// Why the file system is smaller than the volume. The same worker sets this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub growth_error: Option<String>,
     pub rebuilt_percent: u8,
     /// Blocks with a wrong checksum that are not repaired yet.
     pub corrupt_blocks: u64,

@@ -160,12 +160,16 @@ kinds! {
         ["topic refuses records", "topics refuse records"],
         "free space, or keep less: seaworthy topic set NAME retention.ms=N";
     /// A majority of the volume's replicas was removed or wiped.
-    VolumeLost "volume_lost": Failure Workers "Degraded",
+    VolumeLost "volume_lost": Failure Workers "VolumeUnavailable",
         ["volume has lost its quorum", "volumes have lost their quorum"],
         "restore it from a backup, or see: seaworthy volume promote --help";
     /// Too few replicas of the volume work, so its I/O waits.
-    VolumeUnavailable "volume_unavailable": Failure Workers "Degraded",
+    VolumeUnavailable "volume_unavailable": Failure Workers "VolumeUnavailable",
         ["volume is unavailable", "volumes are unavailable"], INSPECT_VOLUME;
+    /// Workers had a copy of a volume that the managers did not know, and that no service gets.
+    VolumeOrphaned "volume_orphaned": Failure Workers "Degraded",
+        ["volume has an orphaned copy", "volumes have orphaned copies"],
+        "save its files with `seaworthy volume export NAME`, then: seaworthy volume rm NAME";
     /// No machine holds the floating IP.
     FloatingIpDown "floating_ip_down": Failure Workers "Degraded",
         ["floating IP is down", "floating IPs are down"], "seaworthy floating-ip ls";
@@ -208,17 +212,21 @@ kinds! {
         ["worker lacks ports", "workers lack ports"],
         "free the port on its machine, or publish another one";
     /// The volume has fewer than three current replicas.
-    VolumeDegraded "volume_degraded": Warning Workers "Degraded",
+    VolumeDegraded "volume_degraded": Warning Workers "VolumeAtRisk",
         ["volume lacks replicas", "volumes lack replicas"], INSPECT_VOLUME;
     /// A replica of the volume has corrupt blocks that are not repaired yet.
-    VolumeCorrupt "volume_corrupt": Warning Workers "Degraded",
+    VolumeCorrupt "volume_corrupt": Warning Workers "VolumeAtRisk",
         ["volume has corrupt blocks", "volumes have corrupt blocks"],
         "check that disk, and keep the other replicas up; see: seaworthy volume inspect NAME";
     /// The replicated volume is nearly full.
-    VolumeNearlyFull "volume_nearly_full": Warning Workers "Degraded",
+    VolumeNearlyFull "volume_nearly_full": Warning Workers "VolumeAtRisk",
         ["volume is nearly full", "volumes are nearly full"], "seaworthy volume resize NAME SIZE";
+    /// The file system of the replicated volume has not grown to the volume's size.
+    VolumeCannotGrow "volume_cannot_grow": Warning Workers "VolumeAtRisk",
+        ["volume cannot grow", "volumes cannot grow"],
+        "give its worker CAP_SYS_RESOURCE and reboot, or: seaworthy volume move NAME NODE";
     /// The disk with the worker's replicas is nearly full.
-    StorageDiskLow "storage_disk_low": Warning Workers "Degraded",
+    StorageDiskLow "storage_disk_low": Warning Workers "VolumeAtRisk",
         ["worker lacks space for replicas", "workers lack space for replicas"],
         "free space on its machine, or delete files in its volumes; see: seaworthy volume ls";
     /// Only one machine can hold the floating IP, or a restore has disabled it.
@@ -230,6 +238,10 @@ kinds! {
     /// The service has fewer tasks than it asks for.
     TasksMissing "tasks_missing": Warning Services "TaskWaits",
         ["service is missing tasks", "services are missing tasks"], EXPLAIN;
+    /// All replicas of the service run on one worker, although another one has capacity.
+    ReplicasColocated "replicas_colocated": Warning Services "Degraded",
+        ["service depends on one worker", "services depend on one worker"],
+        "seaworthy service rebalance NAME";
     /// An uploaded image of the service has too few copies, and workers fail to make more.
     ImageCopiesMissing "image_copies_missing": Warning Services "Degraded",
         ["service lacks copies of its image", "services lack copies of their images"],

@@ -71,6 +71,9 @@ pub struct VolumeReplication {
     /// Used space, to about 1 % of the size. Absent while it is not mounted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_bytes: Option<u64>,
+    /// Why its file system has not grown to its size. The node retries every minute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub growth_error: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -42,7 +42,7 @@ pub struct Input {
     #[arg(long)]
     pub replicate_volumes: bool,
     /// How long a service takes to start, such as web=8s; without a name, all others
-    /// [default: as measured in the export, or 2s]
+    /// [default: as measured in the export, or 2s, and 3s with a volume]
     #[arg(long, value_name = "[SERVICE=]TIME", value_delimiter = ',', value_parser = start_time)]
     pub start_time: Vec<(Option<String>, u64)>,
     /// If the image of this service cannot be read, assume that it adds no VOLUME or HEALTHCHECK
@@ -321,7 +321,13 @@ impl Blueprint {
         let images = Inspection::of_stack(&stack, &mut file.specs, inspect);
         stack.link(&mut file.specs);
         if replicates {
-            stack.replicate_volumes(&mut file.specs);
+            let mut foreign = Vec::from_iter(stack.external_volumes.keys().cloned());
+            foreign.retain(|name| {
+                self.services.iter().any(|Service { spec, .. }| {
+                    spec.stack.as_ref() != Some(&stack.name) && spec.uses_volume(name, u32::MAX)
+                })
+            });
+            stack.replicate_volumes(&mut file.specs, &foreign);
         }
         for mount in file.specs.iter_mut().flat_map(|spec| &mut spec.volumes) {
             let mut known = self

@@ -32,6 +32,9 @@ use std::collections::BTreeMap;
 pub const ZONE_LABEL: &str = "zone";
 /// How long a service takes to start if nobody has measured or stated it, milliseconds.
 pub const START_MS_DEFAULT: u64 = 2_000;
+/// What a program with data is assumed to need besides, for its recovery and its cold caches.
+/// Small databases of MariaDB and PostgreSQL take 0.5 to 2 s.
+pub const RECOVERY_MS: u64 = 1_000;
 
 /// A cluster. One that was read has a manager, unique names, valid specifications, and refers only
 /// to machines that exist and have the role.
@@ -95,7 +98,7 @@ pub struct Service {
     /// Has what placement, rollouts and the proxy use, and nothing of the application: no image, no
     /// variables, no secrets, and a placeholder as the command, also in a health check.
     pub spec: Spec,
-    /// From the assignment of a task until it serves. `None`: [`START_MS_DEFAULT`] is assumed.
+    /// From the assignment of a task until it serves. `None`: [`Service::start_or_default_ms`].
     pub start_ms: Option<u64>,
     /// The machine of each task now, by slot. The scheduler places the remaining ones.
     pub tasks: Vec<String>,
@@ -242,6 +245,17 @@ impl Service {
             unread_image: None,
             gaps: Vec::from_iter(spec.builtin.is_some().then_some(builtin)),
         }
+    }
+
+    pub fn start_or_default_ms(&self) -> u64 {
+        self.start_ms
+            .unwrap_or(START_MS_DEFAULT + self.recovery_ms())
+    }
+
+    /// [`RECOVERY_MS`] if it writes to a volume.
+    pub fn recovery_ms(&self) -> u64 {
+        let has_data = self.spec.volumes.iter().any(|mount| !mount.read_only);
+        if has_data { RECOVERY_MS } else { 0 }
     }
 
     /// Its name in the user's file.

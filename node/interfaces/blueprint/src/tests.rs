@@ -82,6 +82,10 @@ fn compose_file_and_numbers_make_a_cluster() {
         panic!("the job is there")
     };
     assert_eq!((web.start_ms, db.start_ms), (Some(8_000), Some(1_000)));
+    let mut unstated = db.clone();
+    unstated.start_ms = None;
+    assert_eq!(db.start_or_default_ms(), 1_000);
+    assert_eq!(unstated.start_or_default_ms(), 3_000);
     assert_eq!(web.spec.depends_on, ["shop-db"]);
     assert_eq!(web.spec.health.as_ref().unwrap().interval_ms, 3_000);
     assert_eq!(db.spec.placement.constraints, ["node.name == a1"]);

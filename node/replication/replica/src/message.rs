@@ -218,6 +218,10 @@ pub enum Invalid {
         /// Last entry in this node's log.
         last: u64,
     },
+    #[error(
+        "the leader has another entry {0} than this node has committed: a disk has lost writes, or was restored from an old copy"
+    )]
+    Diverged(u64),
 }
 
 /// Converts `message` of `group` to the wire format. Payloads are shared, not copied.
@@ -549,8 +553,9 @@ fn id_set(ids: &[u64]) -> Result<BTreeSet<u64>, Invalid> {
 ///
 /// raft-rs panics if a leader of the current term expects this log to have committed entries that
 /// are missing here. A correct leader expects that only of a node that has lost entries which it
-/// had acknowledged. raft-rs also lets a snapshot replace the last committed entry. The caller
-/// decides what to do with such a node (it must not vote).
+/// had acknowledged. raft-rs also lets a snapshot replace the last committed entry, and confirms
+/// committed entries without comparing them, so two histories would merge. The caller decides what
+/// to do with such a node (it must not vote).
 pub fn admit<S: Storage>(message: &Message, node: &RawNode<S>) -> Result<(), Invalid> {
     if message.term < node.raft.term {
         return Ok(());
@@ -564,6 +569,24 @@ pub fn admit<S: Storage>(message: &Message, node: &RawNode<S>) -> Result<(), Inv
             return Err(Invalid::Snapshot(
                 "it contradicts an entry that this node has committed",
             ));
+        }
+    }
+    if message.msg_type == MessageType::MsgAppend as i32 {
+        let entries = message
+            .entries
+            .iter()
+            .map(|entry| (entry.index, entry.term));
+        let known_term = |index: u64| log.term(index).ok().filter(|term| *term != 0);
+        let positions = std::iter::once((message.index, message.log_term)).chain(entries);
+        for (index, term) in positions.take_while(|(index, _)| *index <= log.committed) {
+            let differs = match known_term(index) {
+                Some(own) => term != 0 && term != own,
+                // The entry was trimmed, but terms never decrease along a log.
+                None => known_term(log.committed).is_some_and(|latest| term > latest),
+            };
+            if differs {
+                return Err(Invalid::Diverged(index));
+            }
         }
     }
     let last = log.last_index();

@@ -40,6 +40,11 @@ pub enum Remedy {
     Lease,
     /// One of several services that stand in for each other, such as three brokers.
     Peer,
+    /// Moves a peer away from another one: with this volume, or else by a rebalance.
+    SeparatePeer {
+        volume: Option<String>,
+        machine: String,
+    },
     Placement(Placement),
     /// A second replica is not known to be safe.
     SingleReplica(State),

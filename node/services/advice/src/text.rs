@@ -88,6 +88,16 @@ impl Remedy {
                 "Peers must run on different machines, and replicate their data to each other. If \
                  they do, accept the outage of each.",
             ),
+            Remedy::SeparatePeer { volume, machine } => {
+                let advice = Advice::new(
+                    format!("Move {who} away from its peers"),
+                    "Peers that share a machine fail together. Move one at a time.",
+                );
+                match volume {
+                    Some(volume) => advice.run(&format!("volume move {volume} {machine}")),
+                    None => advice.run_each("service rebalance", names, "--wait"),
+                }
+            }
             Remedy::Lease => Advice::new(
                 format!("Accept the outage of {who}"),
                 "Its lease ensures that it never runs twice. So it stops without the managers, and \

@@ -120,9 +120,9 @@ impl Stack {
         service::grouping::set_upcoming(specs.iter_mut().collect());
     }
 
-    /// Carries out `--replicate-volumes`, once the volumes of images are known. External volumes
-    /// belong to somebody else, and stay as they are.
-    pub fn replicate_volumes(&self, specs: &mut [Spec]) {
+    /// Carries out `--replicate-volumes`, once the volumes of images are known. The `foreign` ones
+    /// stay as they are: others own or use them, and a conversion would stop their tasks.
+    pub fn replicate_volumes(&self, specs: &mut [Spec], foreign: &[String]) {
         for spec in specs.iter_mut().filter(|spec| spec.builtin.is_none()) {
             spec.labels
                 .insert(REPLICATE_LABEL.to_owned(), "true".to_owned());
@@ -130,7 +130,7 @@ impl Stack {
             for mount in &mut mounts {
                 mount.replicated |= spec.can_replicate(mount)
                     && !self.local_volumes.contains(&mount.volume)
-                    && !self.external_volumes.contains_key(&mount.volume);
+                    && !foreign.contains(&mount.volume);
             }
             spec.volumes = mounts;
         }

@@ -13,6 +13,7 @@ mod floating_ips;
 mod invariants;
 mod plan;
 mod preparations;
+mod recovered_volumes;
 mod register;
 mod replica_sets;
 mod replication;

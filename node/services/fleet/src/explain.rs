@@ -106,6 +106,8 @@ fn describe_task(fleet: &Fleet, service: &Service, task: &Task) -> String {
             "but the task is kept until it is down"
         };
         text += &format!("; {node} is unreachable, {outcome}");
+    } else if task.is_lost() && fleet.view.has_lost_storage(task) {
+        text += &format!("; the storage of {node} has failed, so the task is replaced");
     } else if task.is_lost() && task.is_single_writer() && !task.needs_lease {
         text += &format!(
             "; {node} is down, but the task may still run there and holds its volume: \

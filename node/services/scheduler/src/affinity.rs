@@ -22,7 +22,7 @@ const COMPARED_MAX: usize = 100;
 /// How well a worker suits the stack of a task. Lower is better, and earlier fields decide.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
-    peers: usize,
+    pub(super) peers: usize,
     /// The stack depends on a worker with its volumes in any case.
     volumes: Reverse<usize>,
     unmet_constraints: usize,
@@ -87,6 +87,27 @@ impl<'a> Affinity<'a> {
             )
         });
         ranks.collect()
+    }
+
+    /// Whether a move of `own` must wait. Peers move one at a time, and only while the others run:
+    /// otherwise they could lose their quorum, or follow each other from worker to worker.
+    pub(super) fn awaits_peer(&self, own: &Service) -> bool {
+        let peers = self.graph.peers(&own.current.spec.name);
+        let mut others = self
+            .services
+            .iter()
+            .filter(|other| other.id != own.id && peers.contains(&other.current.spec.name));
+        others.any(|peer| {
+            let live = Vec::from_iter(
+                self.view
+                    .tasks
+                    .of_service(peer.id)
+                    .filter(|task| task.is_live()),
+            );
+            peer.rebalancing && peer.id < own.id
+                || live.len() != peer.current.spec.replicas as usize
+                || live.iter().any(|task| !task.is_available())
+        })
     }
 
     /// Whether `own` calls `peer` and no other member of its group, and so fails with it.

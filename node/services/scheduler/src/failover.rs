@@ -50,6 +50,11 @@ impl ClusterView {
         if worker.cannot_save && task.state == State::Assigned && is_free {
             return Some(Status::Down);
         }
+        // It is frozen or waits for a disk, so it might never confirm a stop. One with a lease
+        // must: its worker still renews that.
+        if !task.needs_lease && self.has_lost_storage(task) {
+            return Some(Status::Down);
+        }
         if worker.status != Status::Ready || worker.unreachable_ms.is_none() {
             return Some(worker.status);
         }

@@ -57,7 +57,7 @@ pub enum Reason {
         volume: String,
         /// Name of the worker that holds the volume.
         worker: String,
-        /// Why that worker accepts no tasks. May be empty.
+        /// Why that worker accepts no tasks, or keeps the volume. May be empty.
         unavailable_reason: &'static str,
     },
     /// A new volume must be placed with one that is on another worker.
@@ -372,6 +372,10 @@ fn volume_fits(
             .volumes
             .get(volume)
             .and_then(|volume| view.replica_set(volume));
+        if set.is_some_and(|set| view.is_cut_off(set, worker.id)) {
+            let error = "the other replicas cannot reach its storage process";
+            return Err(Reason::NoStorage(error.to_owned()));
+        }
         // Managers may be wrong about the quorum, so the present writer can try.
         if set.is_some_and(|set| match view.redundancy(set) {
             Redundancy::Unavailable => set.writer != worker.id,
@@ -400,6 +404,9 @@ fn volume_fits(
         Some((Status::Down, _)) => "which is down",
         Some((Status::Joining, _)) => "which is joining",
         Some((Status::Ready, Availability::Drain)) => "which is drained",
+        Some((Status::Ready, Availability::Active)) if view.is_replicated(mount) => {
+            "where tasks use it (`volume move` moves them together)"
+        }
         Some((Status::Ready, Availability::Active)) => "",
     };
     Err(Reason::VolumeElsewhere {

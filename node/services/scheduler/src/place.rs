@@ -18,6 +18,9 @@ use base::types::{ServiceId, WorkerId};
 use service::spec::{Amounts, Mode, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Bounds the cost of [`sole_worker`] in a full cluster. Health calls it every second.
+const EXAMINED_WORKERS_MAX: usize = 16;
+
 /// Assignments for those of the pending `tasks` that fit on some worker.
 pub(super) fn place_tasks<'a>(
     view: &'a ClusterView,
@@ -67,7 +70,7 @@ fn most_free(view: &ClusterView, usage: &ClusterUsage) -> Amounts {
 /// The slot whose copy should move for a better spread: the one with the largest gain, then the
 /// newest. The gain is the difference in copies at the outermost domain that differs (such as the
 /// zone; the worker comes last), and must be more than one. Repeated moves terminate: each one
-/// improves the spread.
+/// improves the spread. Peers count as copies of one service.
 pub(super) fn best_move<'a>(
     view: &'a ClusterView,
     context: &LeaderContext,
@@ -78,12 +81,15 @@ pub(super) fn best_move<'a>(
     if spec.mode == Mode::Global {
         return None;
     }
-    let placer = Placer::new(view, context);
+    let mut placer = Placer::new(view, context);
     let version = (service.id, service.current.template_version);
     let need = Requirements::for_placement(view, version, spec);
     let suitable = view.workers.values();
     let suitable: Vec<&Worker> = suitable.filter(|w| need.is_eligible(w).is_ok()).collect();
     let mut places = SpreadDomains::new(view, &placer.usage, service.id, spec);
+    if let Some(stack) = &spec.stack {
+        placer.ranks = Affinity::new(view, stack).ranks(service.id, &placer.usage, &suitable);
+    }
     let mut gains = Vec::new();
     for slot in slots {
         let movable = slot
@@ -100,6 +106,44 @@ pub(super) fn best_move<'a>(
     }
     let best = gains.into_iter().filter(|(gain, ..)| *gain > 1).max();
     best.map(|(_, _, slot)| slot)
+}
+
+/// The worker that runs all replicas of `service`, if there are several and a rebalance could move
+/// one. Replacements do not move back, so outages and reboots can leave a service like this.
+pub fn sole_worker(view: &ClusterView, service: &Service) -> Option<WorkerId> {
+    let spec = &service.current.spec;
+    if spec.mode == Mode::Global
+        || spec.replicas < 2
+        || spec.schedule.is_some()
+        || !spec.volumes.is_empty()
+        || spec.container.binds.iter().any(|bind| bind.is_local_data())
+        || service.removing
+        || service.rollout.is_moving()
+    {
+        return None;
+    }
+    let live = || {
+        view.tasks
+            .of_service(service.id)
+            .filter(|task| task.is_live())
+    };
+    let second = live().nth(1)?;
+    if live().any(|task| !task.is_available() || task.worker != second.worker) {
+        return None;
+    }
+    let (need, context) = (
+        Requirements::new(service.id, spec),
+        LeaderContext::default(),
+    );
+    let others = view
+        .workers
+        .values()
+        .filter(|worker| Some(worker.id) != second.worker && need.is_eligible(worker).is_ok());
+    let can_move = others.take(EXAMINED_WORKERS_MAX).any(|worker| {
+        let usage = ClusterUsage::of_workers(view, &context, [worker.id]);
+        need.has_capacity(view, &usage, worker).is_ok()
+    });
+    second.worker.filter(|_| can_move)
 }
 
 struct Placer<'a> {
@@ -274,6 +318,10 @@ impl<'a> Placer<'a> {
         from: WorkerId,
         to: WorkerId,
     ) -> i64 {
+        if let Some((from, to)) = self.ranks.get(&from).zip(self.ranks.get(&to)) {
+            // A rank counts only the other peers.
+            return 1 + from.peers as i64 - to.peers as i64;
+        }
         let pairs = places.path(from).iter().zip(places.path(to));
         for (&there, &here) in pairs {
             if there != here {

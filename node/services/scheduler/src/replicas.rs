@@ -62,6 +62,12 @@ pub struct ReplicaSet {
     pub is_restored: bool,
     /// Whether all replicas are being deleted.
     pub is_deleted: bool,
+    /// Whether a transfer is still writing this copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
+    /// If this record was made from the report of a worker: the volume that it named.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovered_from: Option<String>,
 }
 
 /// A present or future replica.
@@ -157,7 +163,7 @@ impl ClusterView {
         let quorum = set.voters.len() / 2 + 1;
         if set.voters.is_empty() {
             Redundancy::Creating
-        } else if voters.len() < quorum {
+        } else if voters.len() < quorum && !(set.is_restored && self.has_unknown_disks()) {
             Redundancy::Lost
         } else if up < quorum || set.is_restored {
             Redundancy::Unavailable
@@ -168,6 +174,17 @@ impl ClusterView {
         } else {
             Redundancy::Healthy
         }
+    }
+
+    /// Whether a worker is gone that may have got its first replica after the managers' backup.
+    fn has_unknown_disks(&self) -> bool {
+        self.workers.values().any(|worker| {
+            worker.is_gone()
+                && self
+                    .storage
+                    .get(&worker.id)
+                    .is_none_or(|storage| storage.node.is_none())
+        })
     }
 
     pub fn lacks_quorum(&self, set: &ReplicaSet) -> bool {

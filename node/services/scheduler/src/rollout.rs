@@ -3,6 +3,7 @@
 //! Nothing is remembered here: the progress follows from the tasks and the service's [`Rollout`],
 //! so a new leader computes the same next step.
 
+use super::affinity::Affinity;
 use super::change::Change;
 use super::filter::Requirements;
 use super::model::{Rollout, Service, Task};
@@ -352,6 +353,11 @@ impl<'a> Round<'a> {
             let service = service.id;
             return self.changes.push(Change::EndRebalance { service });
         };
+        if let Some(stack) = &service.current.spec.stack
+            && Affinity::new(self.view, stack).awaits_peer(service)
+        {
+            return;
+        }
         let policy = ReplacementPolicy::new(&service.current.spec);
         let mut budget = Budget::new(service, &policy, wanted);
         let stop = self.replace(service, slot, task.version, &policy, &mut budget);

@@ -1,6 +1,7 @@
 //! Tests of what a rollout waits for, and of the version that a new slot gets meanwhile.
 
 use super::model::Task;
+use super::place::sole_worker;
 use super::testing::{SimulatedCluster, spec};
 use super::{Change, Reconciler};
 use base::types::{ServiceId, TaskId, WorkerId};
@@ -153,5 +154,52 @@ fn task_is_lost_from_the_loss_of_its_worker_until_it_has_ended() {
         };
         let found = [task.is_live(), task.is_stopping(), task.is_lost()];
         assert_eq!(found, expected, "{task:?}");
+    }
+}
+
+#[test]
+fn replicas_on_one_worker_are_reported_while_a_rebalance_would_help() {
+    let mut world = SimulatedCluster::new(1, 1);
+    let id = world.create(spec("web", 2));
+    let sole =
+        |world: &SimulatedCluster| sole_worker(&world.view, world.view.services.get(&id).unwrap());
+    world.converge(20_000);
+    assert_eq!(sole(&world), None);
+    world.join(WorkerId(2));
+    world.run(10_000);
+    assert_eq!(sole(&world), Some(WorkerId(1)));
+    world.view.services.get_mut(&id).unwrap().rebalancing = true;
+    world.converge(60_000);
+    assert_eq!(sole(&world), None);
+}
+
+#[test]
+fn a_rebalance_separates_peers_one_at_a_time() {
+    for order in [Order::StopFirst, Order::StartFirst] {
+        let mut world = SimulatedCluster::new(1, 1);
+        let peers = ["s-a", "s-b", "s-c"].map(|name| {
+            let mut peer = spec(name, 1);
+            (peer.stack, peer.update.order) = (Some("s".to_owned()), order);
+            peer.placement.peer_group = Some("brokers".to_owned());
+            world.create(peer)
+        });
+        world.converge(20_000);
+        world.join(WorkerId(2));
+        world.join(WorkerId(3));
+        world.run(10_000);
+        for id in peers {
+            world.view.services.get_mut(&id).unwrap().rebalancing = true;
+        }
+        for _ in 0..240 {
+            world.step(250);
+            let down = peers
+                .iter()
+                .filter(|id| SimulatedCluster::serving(&world.view, **id) == 0);
+            assert!(down.count() <= 1);
+        }
+        assert_eq!(world.not_converged(), None);
+        for worker in [1, 2, 3].map(WorkerId) {
+            assert!(world.view.tasks.of_worker(worker).any(Task::is_available));
+        }
     }
 }

@@ -8,6 +8,7 @@ use super::change::Change;
 use super::filter::Requirements;
 use super::model::{ClusterView, LeaderContext, Task, Volume, Worker};
 use super::reconcile::Round;
+use super::replicas::ReplicaSet;
 use super::slots::is_drained;
 use super::usage::ClusterUsage;
 use base::types::WorkerId;
@@ -51,6 +52,41 @@ impl ClusterView {
             && self
                 .replica_set(volume)
                 .is_none_or(|set| !self.lacks_quorum(set))
+    }
+
+    /// Whether a quorum of `set` works, but cannot reach the storage process of `worker`. That
+    /// process cannot tell: to it, the loss of all other replicas looks the same.
+    pub(super) fn is_cut_off(&self, set: &ReplicaSet, worker: WorkerId) -> bool {
+        let Some(node) = self.storage.get(&worker).and_then(|storage| storage.node) else {
+            return false;
+        };
+        let witnesses = self.storage.iter().filter(|&(id, storage)| {
+            let silent = &storage.report.unreachable;
+            silent.contains(&node)
+                && silent.intersection(&set.voters).all(|voter| *voter == node)
+                && self.current_replicas(set).contains(id)
+        });
+        witnesses.count() > set.voters.len() / 2
+    }
+
+    /// Whether the worker of `task` is up, but cannot use one of its volumes, while others could.
+    pub fn has_lost_storage(&self, task: &Task) -> bool {
+        let id = task.worker.filter(|_| task.has_only_replicated_volumes());
+        let Some(worker) = id.and_then(|id| self.workers.get(&id)) else {
+            return false;
+        };
+        let storage = self.storage.get(&worker.id);
+        let has_failed = storage.is_some_and(|storage| storage.report.error.is_some());
+        let is_lost = |volume: &Volume| {
+            self.replica_set(volume).is_some_and(|set| {
+                has_failed && !self.depends_on(set, worker.id) || self.is_cut_off(set, worker.id)
+            }) && self.can_change_writer(volume)
+        };
+        let mut volumes = task
+            .volumes
+            .iter()
+            .filter_map(|mount| self.volumes.get(&mount.volume));
+        !worker.is_gone() && volumes.any(is_lost)
     }
 
     /// Whether `task` and those that share volumes with it could go on without their worker.
@@ -112,8 +148,10 @@ impl Round<'_> {
         let deadline_ms = worker
             .shutdown_ms
             .map(|ms| ms.saturating_add(HANDOVER_MS_MAX));
+        // Without a lease, a task that has lost its storage is marked lost instead.
         let must_leave = is_drained(view, task)
-            || view.storage_error(worker).is_some()
+            || worker.storage_error.is_some()
+            || task.needs_lease && view.has_lost_storage(task)
             || deadline_ms.is_some_and(|ms| !self.is_due(ms));
         if is_fenced || must_leave && view.can_hand_over(task) {
             self.set_desired(task, Desired::Stop);

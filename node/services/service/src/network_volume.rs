@@ -176,6 +176,13 @@ impl Spec {
                 ));
             }
         }
+        let backs_up_all = self
+            .backup
+            .as_ref()
+            .is_some_and(|backup| backup.paths.is_empty());
+        if backs_up_all && self.writes_network_volume() {
+            faults.push("backups cannot include a network volume: back it up on its server, and list other volumes in `paths` of `x-backup`, or remove that".to_owned());
+        }
         if self.needs_lease() && !self.lease {
             faults.push("the single writer of a network volume needs `lease`: set it, or mark the volume as `shared`".to_owned());
         }
@@ -223,12 +230,14 @@ mod tests {
     }
 
     #[test]
-    fn a_single_writer_needs_a_lease() {
+    fn a_single_writer_needs_a_lease_and_cannot_ask_for_a_backup() {
         let mut spec = Spec::new("db", &[]);
         spec.image = Some("db".to_owned());
         spec.container.network_volumes = vec![volume("nfs", "nas:/a", "")];
         assert!(spec.check().is_err());
         spec.lease = true;
         assert_eq!(spec.check(), Ok(()));
+        spec.backup = Some(Box::default());
+        assert!(spec.check().is_err());
     }
 }

@@ -27,9 +27,9 @@ pub enum Command {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Envelope {
+pub(crate) struct Envelope {
     #[prost(oneof = "Command", tags = "1, 2, 3, 4, 5, 6")]
-    command: Option<Command>,
+    pub(crate) command: Option<Command>,
 }
 
 impl Command {

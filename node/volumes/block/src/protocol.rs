@@ -4,7 +4,7 @@
 //! proposed in the order of their frames; responses come in any order. A device outlives upgrades
 //! of the storage process, so fields may be added but never changed.
 
-use crate::command::Attachment;
+use crate::command::{Attachment, Command, Envelope};
 use bytes::Bytes;
 use prost::Message;
 use std::ops::Range;
@@ -28,11 +28,43 @@ pub struct Request {
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Operation {
-    /// An encoded [`Command`](crate::Command).
+    /// An encoded [`Command`].
     #[prost(bytes = "bytes", tag = "3")]
     Propose(Bytes),
     #[prost(message, tag = "4")]
     Read(Read),
+}
+
+/// Has the same encoding as a [`Request`], but writes its command directly into the frame.
+#[derive(Clone, PartialEq, Message)]
+pub struct OutgoingRequest {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(uint64, tag = "2")]
+    pub group: u64,
+    #[prost(message, optional, tag = "3")]
+    propose: Option<Envelope>,
+    #[prost(message, optional, tag = "4")]
+    read: Option<Read>,
+}
+
+impl From<Command> for OutgoingRequest {
+    fn from(command: Command) -> Self {
+        let command = Some(command);
+        OutgoingRequest {
+            propose: Some(Envelope { command }),
+            ..Self::default()
+        }
+    }
+}
+
+impl From<Read> for OutgoingRequest {
+    fn from(read: Read) -> Self {
+        OutgoingRequest {
+            read: Some(read),
+            ..Self::default()
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -128,10 +160,43 @@ pub enum ReadError {
 }
 
 pub fn frame(message: &impl Message) -> Vec<u8> {
+    let mut frame = Vec::new();
+    encode_frame(message, &mut frame);
+    frame
+}
+
+/// Replaces the contents of `frame`.
+pub fn encode_frame(message: &impl Message, frame: &mut Vec<u8>) {
     let len = message.encoded_len();
     assert!(len <= FRAME_BYTES_MAX);
-    let mut frame = Vec::with_capacity(4 + len);
+    frame.clear();
+    frame.reserve_exact(4 + len);
     frame.extend_from_slice(&(len as u32).to_be_bytes());
-    message.encode(&mut frame).expect("a vector grows");
-    frame
+    message.encode(frame).expect("a vector grows");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outgoing_request_has_the_frame_of_a_request() {
+        let (command, read) = (Command::Grow(9), Read::default());
+        let propose = Operation::Propose(command.to_vec().into());
+        let mut reused = Vec::new();
+        for (mut outgoing, operation) in [
+            (OutgoingRequest::from(command), Some(propose)),
+            (OutgoingRequest::from(read), Some(Operation::Read(read))),
+        ] {
+            let (id, group) = (1, 2);
+            (outgoing.id, outgoing.group) = (id, group);
+            encode_frame(&outgoing, &mut reused);
+            let request = Request {
+                id,
+                group,
+                operation,
+            };
+            assert_eq!(reused, frame(&request));
+        }
+    }
 }

@@ -88,6 +88,10 @@ impl Device {
                 let mut whole = self.read_blocks(block..block + 1).await?;
                 whole[skipped..skipped + part.len()].copy_from_slice(&part);
                 self.push(Change::write(block, whole.into())).await?;
+            } else if is_zero(&part) {
+                // Databases fill new log files with zeros, which replicas store as holes anyway.
+                let blocks = part.len() as u64 / BLOCK;
+                self.push(Change::discard(block, blocks)).await?;
             } else {
                 self.push(Change::write(block, part)).await?;
             }
@@ -221,4 +225,9 @@ impl Device {
         overlay.apply(&mut data[start..]);
         Ok(())
     }
+}
+
+fn is_zero(blocks: &[u8]) -> bool {
+    const ZEROS: &[u8] = &[0; BLOCK_BYTES];
+    blocks.chunks(BLOCK_BYTES).all(|block| block == ZEROS)
 }

@@ -3,7 +3,7 @@
 use crate::Config;
 use base::sync::lock;
 use base::types::GroupId;
-use block::protocol::{FRAME_BYTES_MAX, Operation, Reply, Request, Response, frame};
+use block::protocol::{FRAME_BYTES_MAX, OutgoingRequest, Reply, Response, encode_frame};
 use bytes::Bytes;
 use prost::Message;
 use rt::{Clock, Env, Stream};
@@ -20,7 +20,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 struct Call {
-    operation: Operation,
+    request: OutgoingRequest,
     reply: oneshot::Sender<Reply>,
 }
 
@@ -38,10 +38,13 @@ impl Link {
     }
 
     /// Queues the request immediately. Every failure is a [`Reply::Retry`].
-    pub(crate) fn call(&self, operation: Operation) -> impl Future<Output = Reply> + Send + use<> {
+    pub(crate) fn call(
+        &self,
+        request: OutgoingRequest,
+    ) -> impl Future<Output = Reply> + Send + use<> {
         let (reply, response) = oneshot::channel();
         // A full queue drops `reply`.
-        self.0.try_send(Call { operation, reply }).ok();
+        self.0.try_send(Call { request, reply }).ok();
         async move {
             let lost = |_| Reply::Retry("the storage process does not respond".to_owned());
             response.await.unwrap_or_else(lost)
@@ -96,16 +99,15 @@ async fn send(
     pending: &Pending,
 ) -> io::Result<()> {
     let (mut next, mut id) = (Some(first), 0);
-    while let Some(Call { operation, reply }) = next {
+    // Reused, because the page faults of a new buffer cost more than copying a batch into it.
+    let mut frame = Vec::new();
+    while let Some(Call { mut request, reply }) = next {
         if !reply.is_closed() {
             id += 1;
             lock(pending).insert(id, reply);
-            let request = frame(&Request {
-                id,
-                group: group.0,
-                operation: Some(operation),
-            });
-            writer.write_all(&request).await?;
+            (request.id, request.group) = (id, group.0);
+            encode_frame(&request, &mut frame);
+            writer.write_all(&frame).await?;
         }
         next = queue.recv().await;
     }

@@ -5,7 +5,7 @@ use crate::link::Link;
 use crate::{Config, Error, Lease, Limits};
 use base::sync::lock;
 use base::types::GroupId;
-use block::protocol::{Operation, Reply};
+use block::protocol::Reply;
 use block::{
     Attach, Attachment, BLOCK_BYTES, Command, Header, Outcome, Read, ReadError, ReadOutput, Verdict,
 };
@@ -62,7 +62,7 @@ impl Session {
         };
         let mut pauses = backoff();
         let header = loop {
-            let reply = link.call(proposal(&Command::Attach(attach))).await;
+            let reply = link.call(Command::Attach(attach).into()).await;
             if let Some(outcome) = outcome_of(group, reply) {
                 if outcome.header.is_writer(attach.attachment) {
                     break outcome.header;
@@ -150,7 +150,7 @@ impl Session {
         command: &Command,
     ) -> impl Future<Output = Option<Verdict>> + Send + use<'_> {
         let committed = lock(&self.buffer).committed();
-        let reply = self.link.call(proposal(command));
+        let reply = self.link.call(command.clone().into());
         async move {
             let outcome = outcome_of(self.group, reply.await)?;
             self.observe(&outcome.header, committed);
@@ -183,7 +183,7 @@ impl Session {
         let mut pauses = backoff();
         let mut corrupt_reads = 0;
         loop {
-            match self.link.call(Operation::Read(read)).await.into_read() {
+            match self.link.call(read.into()).await.into_read() {
                 Ok(output) if output.data.len() == read.blocks as usize * BLOCK_BYTES => {
                     return Ok(output);
                 }
@@ -237,10 +237,6 @@ impl Session {
             lease.changed().await.expect("the session has the sender");
         }
     }
-}
-
-fn proposal(command: &Command) -> Operation {
-    Operation::Propose(command.to_vec().into())
 }
 
 fn outcome_of(group: GroupId, reply: Reply) -> Option<Outcome> {

@@ -31,11 +31,11 @@ cache=/sys/block/${loop##*/}/queue/write_cache
 if grep -qs through "$cache"; then echo write back >"$cache"; fi"#;
 /// The volume is all zeros, so inode tables and journal need no writes. The features are listed
 /// because this machine's defaults may be too new for the kernel of the next writer. A small
-/// journal bounds the time of a failover.
+/// journal bounds the time of a failover. It has as many inodes as a local volume of its size.
 const FORMAT: &str = r#"journal=; [ "$(stat -c %s "$2")" -lt 4000000000 ] || journal=-Jsize=64
 features=none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg
 features=$features,sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum
-mkfs.ext4 -q -F -m 0 -b 4096 -i 16384 -I 256 $journal -O $features \
+mkfs.ext4 -q -F -m 0 -b 4096 -i 8192 -I 256 $journal -O $features \
     -E nodiscard,lazy_itable_init=1,lazy_journal_init=1 "$loop""#;
 /// The kernel counts the block groups before it replays the journal. After a power cut during
 /// growth it would miss some, and crash at the next resize. So e2fsck replays the journal if the
@@ -44,6 +44,10 @@ const RECOVER: &str = r#"blocks=$(od -An -tu4 -j1028 -N4 "$loop")
 if [ $((blocks * 4096)) -ne "$(stat -c %s "$2")" ]; then
     e2fsck -p -E journal_only "$loop" >&2 || [ $? -eq 1 ]
 fi"#;
+/// As at a boot, makes the safe repairs if the kernel has recorded an error in the superblock. If
+/// others remain, the intact files must still be readable.
+const REPAIR: &str = r#"state=$(od -An -tu2 -j1082 -N2 "$loop")
+[ $((state & 2)) -eq 0 ] || e2fsck -p "$loop" >&2 || true"#;
 const MOUNT: &str = r#"mkdir -p "$1"
 mount -n -w -t ext4 -o nodev,discard,noinit_itable,errors=remount-ro "$loop" "$1"
 sync "$loop""#;
@@ -98,7 +102,11 @@ mount -n -t ext4 -o loop,nodev,nosuid,noexec,noatime,noinit_itable "$2" "$1""#;
 
 /// Detaches whatever is mounted at `path`, and removes the mount point.
 pub async fn unmount(path: &Path) -> io::Result<()> {
-    run(UNMOUNT, &[path]).await
+    // After a reboot nothing is mounted. Otherwise these fail, without touching the mount.
+    match std::fs::remove_dir(path).or_else(|_| std::fs::remove_file(path)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => run(UNMOUNT, &[path]).await,
+        _ => Ok(()),
+    }
 }
 
 /// Destroys the contents of `image`.
@@ -107,7 +115,7 @@ pub(crate) async fn format_and_mount(image: &Path, dir: &Path) -> io::Result<()>
 }
 
 pub(crate) async fn mount(image: &Path, dir: &Path) -> io::Result<()> {
-    run(&[ATTACH, RECOVER, MOUNT].join("\n"), &[dir, image]).await
+    run(&[ATTACH, REPAIR, RECOVER, MOUNT].join("\n"), &[dir, image]).await
 }
 
 /// Makes the mounted file system as large as its image, if it is not.

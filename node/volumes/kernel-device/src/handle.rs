@@ -68,6 +68,12 @@ impl DeviceHandle {
         self.call(Request::Sync).await
     }
 
+    /// Why the file system is smaller than its volume. None also if the process has exited.
+    pub async fn growth_error(&self) -> Option<String> {
+        let mut stream = self.request(Request::CheckGrowth).await.ok()?;
+        receive::<Response>(&mut stream).await.ok()?.err()
+    }
+
     /// Syncs, unmounts and ends the lease. Waits for a quorum without limit.
     pub async fn detach(&self) -> io::Result<()> {
         self.call(Request::Detach).await

@@ -1,6 +1,6 @@
 //! The device process: attaches a volume, mounts it, and enforces its lease on the tasks.
 
-use crate::guard::{Notice, RUN_GUARD};
+use crate::guard::{HEARTBEAT_INTERVAL, Notice, RUN_GUARD};
 use crate::protocol::{DeviceOptions, Paths, Request, Response, State, receive, send};
 use crate::{filesystem, fuse};
 use base::sync::lock;
@@ -39,6 +39,7 @@ struct Shared {
     options: DeviceOptions,
     state: watch::Sender<State>,
     tasks: Mutex<Vec<String>>,
+    growth_error: Mutex<Option<String>>,
     /// Closing it makes the guard kill the tasks and unmount.
     guard: tokio::sync::Mutex<Option<ChildStdin>>,
     detach: Notify,
@@ -58,6 +59,7 @@ pub async fn run_device(env: &Env, options: DeviceOptions) -> io::Result<()> {
         options,
         state: watch::Sender::new(State::Attaching),
         tasks: Mutex::default(),
+        growth_error: Mutex::default(),
         guard: tokio::sync::Mutex::new(guard.stdin.take()),
         detach: Notify::new(),
     });
@@ -67,6 +69,7 @@ pub async fn run_device(env: &Env, options: DeviceOptions) -> io::Result<()> {
         result = shared.run(env, &mut fence, &mut guard) => result,
         () = own_lock.removed() => Err(io::Error::other("its lock file was deleted")),
         () = shared.blocks_shutdown() => Err(io::Error::other("it had no quorum at shutdown")),
+        never = shared.send_heartbeats() => match never {},
     };
     fence.freeze(&lock(&shared.tasks)).ok(); // They are killed in any case.
     shared.publish(State::Ended(match &result {
@@ -108,7 +111,7 @@ impl Shared {
                 _ = &mut server.ended => return Err(io::Error::other("its device was aborted")),
                 _ = guard.wait() => return Err(io::Error::other("its guard process has exited")),
                 () = self.detach.notified() => {}
-                never = follow_size(&device, paths) => match never {},
+                never = follow_size(&device, paths, &self.growth_error) => match never {},
             }
             filesystem::sync(&paths.mount).await?;
             drop(ManuallyDrop::into_inner(pin));
@@ -162,6 +165,14 @@ impl Shared {
         }
     }
 
+    /// Must share a task with `enforce_lease`, whose progress it proves.
+    async fn send_heartbeats(&self) -> Infallible {
+        loop {
+            self.tell_guard(&Notice::Heartbeat).await.ok(); // `run` notices the guard's exit.
+            sleep(HEARTBEAT_INTERVAL).await;
+        }
+    }
+
     fn publish(&self, state: State) {
         if *self.state.borrow() != state {
             let mount = self.options.paths.mount.display();
@@ -195,6 +206,10 @@ impl Shared {
             },
             Request::SetTasks(tasks) => self.set_tasks(tasks).await,
             Request::Sync => self.sync().await,
+            Request::CheckGrowth => {
+                let error = lock(&self.growth_error).clone();
+                error.map_or(Ok(()), |error| Err(io::Error::other(error)))
+            }
             Request::Detach => {
                 self.detach.notify_one();
                 let end = states.wait_for(|state| matches!(state, State::Ended(_)));
@@ -281,12 +296,18 @@ fn pin_mount(paths: &Paths) -> io::Result<ManuallyDrop<OwnedFd>> {
 }
 
 /// Also checks after each mount: the volume may have grown while it was detached.
-async fn follow_size(device: &Device, paths: &Paths) -> Infallible {
+async fn follow_size(
+    device: &Device,
+    paths: &Paths,
+    failure: &Mutex<Option<String>>,
+) -> Infallible {
     let mut grown_bytes = 0;
     loop {
         let size_bytes = device.size_bytes();
         if size_bytes > grown_bytes {
-            match filesystem::grow(&paths.image(), &paths.mount).await {
+            let grown = filesystem::grow(&paths.image(), &paths.mount).await;
+            *lock(failure) = grown.as_ref().err().map(ToString::to_string);
+            match grown {
                 Ok(()) => grown_bytes = size_bytes,
                 Err(error) => {
                     let mount = paths.mount.display();

@@ -79,6 +79,8 @@ pub(crate) enum Request {
     /// Prefixes of the markers of the processes that use the volume.
     SetTasks(Vec<String>),
     Sync,
+    /// Fails if the last attempt to grow the file system has failed.
+    CheckGrowth,
     Detach,
 }
 

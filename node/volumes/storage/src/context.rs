@@ -49,6 +49,8 @@ pub(crate) struct Context {
     /// The peer that last failed to relay a proposal, by group.
     pub failed_relays: Arc<Mutex<BTreeMap<GroupId, NodeId>>>,
     pub is_disk_full: AtomicBool,
+    /// The groups that have no quorum without a nearly full disk.
+    pub full_groups: Mutex<BTreeSet<GroupId>>,
     /// False while the process stops, or its disk is full or stalled.
     pub may_lead: AtomicBool,
     /// Set when the process must end.
@@ -131,6 +133,7 @@ impl Context {
             replicas: Mutex::default(),
             failed_relays: Arc::default(),
             is_disk_full: AtomicBool::new(false),
+            full_groups: Mutex::default(),
             may_lead: AtomicBool::new(true),
             end: Mutex::default(),
             released: release,

@@ -24,8 +24,8 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use transport::Identity;
 
-const SAVED_FILE: &str = "groups/desired";
-const DAMAGED_PREFIX: &str = "damaged-";
+const SAVED_FILE: &str = "desired";
+pub(crate) const DAMAGED_PREFIX: &str = "damaged-";
 
 pub(crate) struct Opened {
     pub lock: DirLock,
@@ -124,7 +124,7 @@ pub(crate) fn open(
             incarnation,
             name,
         },
-        saved: load(dir).map_err(failed)?,
+        saved: load(&dirs.groups).map_err(failed)?,
         volumes: Volumes::find(&dirs)?,
     })
 }
@@ -146,8 +146,8 @@ fn recover_identity(dirs: &Dirs, name: &str, knobs: &Knobs) -> Result<Option<Inc
 }
 
 /// Without the file, the replicas wait until the worker passes on the desired state again.
-pub(crate) fn load(dir: &Path) -> io::Result<Saved> {
-    let path = dir.join(SAVED_FILE);
+pub(crate) fn load(groups_dir: &Path) -> io::Result<Saved> {
+    let path = groups_dir.join(SAVED_FILE);
     let bytes = match std::fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Saved::default()),
         Err(error) if is_unreadable(&error) => Vec::new(),
@@ -165,7 +165,7 @@ pub(crate) fn load(dir: &Path) -> io::Result<Saved> {
 
 pub(crate) fn save(dir: &Path, saved: &Saved) -> io::Result<()> {
     let (path, text) = (
-        dir.join(SAVED_FILE),
+        Dirs::new(dir).groups.join(SAVED_FILE),
         with_checksum(&serde_json::to_string(saved)?),
     );
     replace(&path, &path.with_extension("new"), text.as_bytes())

@@ -1,11 +1,13 @@
 //! The loop that owns the groups: it takes inputs, then does everything that follows from them.
 
 use crate::context::{Context, Offer, Queues};
+use crate::outages::Outages;
 use crate::peers;
 use base::error::{Code, Error};
 use base::sync::lock;
 use base::types::{GroupId, Index, NODE_GROUP, NodeId, Term};
 use host::datadir::Volumes;
+use host::groups::GroupRequest;
 use host::groups::log::{GroupsLog, NotOpened};
 use host::groups::set::GroupSet;
 use host::limits::disk::DiskState;
@@ -19,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use store::SpaceKeeper;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use transport::{Identity, Inbound};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -38,6 +40,9 @@ pub(crate) struct EventLoop {
     results: mpsc::Receiver<TaskResult>,
     /// The peers that accept this node's connection.
     connected: BTreeSet<NodeId>,
+    /// The peers whose disks are nearly full.
+    full_peers: BTreeSet<NodeId>,
+    outages: Outages,
     next_check: Instant,
     stop_deadline: Option<Instant>,
 }
@@ -67,6 +72,8 @@ impl EventLoop {
             inbox,
             results,
             connected: BTreeSet::new(),
+            full_peers: BTreeSet::new(),
+            outages: Outages::default(),
             next_check: now,
             stop_deadline: None,
         }
@@ -172,6 +179,8 @@ impl EventLoop {
         if now >= self.next_check {
             self.next_check = now.plus(CHECK_INTERVAL);
             self.check(now);
+            self.report_outages(now);
+            self.update_full_groups();
         }
         let connected = &self.connected;
         self.groups
@@ -204,6 +213,43 @@ impl EventLoop {
         }
     }
 
+    fn report_outages(&mut self, now: Instant) {
+        let (context, desired) = (&self.context, self.context.desired());
+        let peers = desired.groups.iter().flat_map(|group| &group.allowed);
+        let silent = peers.copied().filter(|node| !context.is_reachable(*node));
+        let unreachable = self.outages.unreachable(silent.collect(), now);
+        let log = self.host.groups_log.writer().filter(|log| !log.is_full());
+        let writing_for = log.and_then(|log| log.running_for(now)).unwrap_or_default();
+        let is_hung = self.outages.is_disk_hung(writing_for, now);
+        let error = is_hung.then(|| "the disk of its replicas does not respond".to_owned());
+        context.report.send_if_modified(|report| {
+            let has_changed = report.unreachable != unreachable || report.error != error;
+            (report.unreachable, report.error) = (unreachable, error);
+            has_changed
+        });
+    }
+
+    /// The leader of a full group refuses all commands of devices. So its followers can use their
+    /// reserve of disk space for the remaining entries, which move the replicas to other machines.
+    fn update_full_groups(&mut self) {
+        let (context, mut full) = (&self.context, BTreeSet::new());
+        let is_full = |node: &NodeId| {
+            self.full_peers.contains(node) || *node == context.me && self.host.disk.read_only
+        };
+        for replica in &context.report.borrow().replicas {
+            let voters = &replica.voters;
+            let usable = voters
+                .iter()
+                .filter(|node| !is_full(node) && context.is_reachable(**node));
+            if voters.iter().any(is_full) && usable.count() <= voters.len() / 2 {
+                full.insert(replica.group);
+            }
+        }
+        lock(&context.full_groups).clone_from(&full);
+        let request = GroupRequest::SetFull(full, oneshot::channel().0);
+        self.groups.on_request(&mut self.host, request);
+    }
+
     fn on_inbound(&mut self, inbound: Inbound) {
         match inbound {
             Inbound::Raft {
@@ -212,6 +258,11 @@ impl EventLoop {
                 messages,
                 read_only,
             } => {
+                if read_only {
+                    self.full_peers.insert(from);
+                } else {
+                    self.full_peers.remove(&from);
+                }
                 if group == NODE_GROUP || self.check_access(from, group).is_ok() {
                     let messages = self.hold_offers(group, from, messages);
                     self.deliver(group, from, messages, read_only);

@@ -6,7 +6,7 @@
 //! Reading order: [`run`], here; `directory`, its identity and saved state; `context`, what its
 //! tasks share; `event_loop`; `peers`, requests between processes; [`control`], requests of the
 //! worker; `reconciler`, which opens and deletes replicas; `monitor`, their members and reports;
-//! `devices`; `resync` and `scrub`; `images`, for backups; [`offline`].
+//! `outages`; `devices`; `resync` and `scrub`; `images`, for backups; [`offline`].
 
 mod context;
 pub mod control;
@@ -16,6 +16,7 @@ mod event_loop;
 mod images;
 mod monitor;
 pub mod offline;
+mod outages;
 mod peers;
 mod reconciler;
 mod resync;
@@ -162,6 +163,8 @@ fn limit_knobs(knobs: Knobs) -> Knobs {
         uncommitted_bytes_max: knobs.uncommitted_bytes_max.min(16 << 20),
         frame_bytes_max: knobs.frame_bytes_max.min(8 << 20),
         peer_idle_timeout: knobs.peer_idle_timeout.min(Duration::from_millis(2_500)),
+        // The next flush usually carries the commit index, which halves the number of messages.
+        commit_broadcast_delay: knobs.commit_broadcast_delay.max(Duration::from_millis(10)),
         ..knobs
     }
 }

@@ -201,6 +201,8 @@ impl Monitor {
             };
             own.state = self.state;
             own.version = group.version;
+            own.volume.clone_from(&group.volume);
+            own.is_partial = group.is_partial;
             own.is_leader = raft.is_confirmed;
             own.term = raft.term;
             own.voters = raft.voters.iter().copied().collect();
@@ -230,7 +232,13 @@ impl Monitor {
             self.saved_at = now;
             context.groups.save(group).await?;
         }
-        if is_current_voter && !std::mem::replace(&mut self.has_removed_damaged, true) {
+        // A leader has added this node, so a quorum works without the old copy. That is still kept
+        // as a last resort, unless the rebuild needs its space.
+        let is_in_the_way = context.leader(group) != NodeId(0)
+            && context.report.borrow().disk_free_bytes < context.knobs.disk_low_bytes * 4;
+        if (is_current_voter || is_in_the_way)
+            && !std::mem::replace(&mut self.has_removed_damaged, true)
+        {
             let dir = context.dir.clone();
             let job = context
                 .copy_thread
@@ -267,7 +275,10 @@ impl Monitor {
         mut raft: GroupStatus,
     ) -> Result<(), Error> {
         let context = &self.context;
-        if !raft.is_confirmed || self.state != ReplicaState::Current {
+        // If all disks are full, no other replica could move them.
+        let is_usable = matches!(self.state, ReplicaState::Current | ReplicaState::DiskFull)
+            && self.replica.status.borrow().is_exact;
+        if !raft.is_confirmed || !is_usable {
             return Ok(());
         }
         for (node, peer) in &mut raft.peers {

@@ -1,4 +1,5 @@
-//! Reads the directory of a stopped storage process. All functions block on the disk.
+//! Reads the directory of a stopped storage process, or a `damaged-N` in it. All functions block on
+//! the disk.
 
 use crate::directory;
 use base::knobs::Knobs;
@@ -13,8 +14,12 @@ use std::path::Path;
 
 /// The replicas in `dir`, with the names of their volumes. A name is empty if it is not known.
 pub fn list(dir: &Path) -> Result<BTreeMap<GroupId, String>, String> {
-    let groups = directory::load(dir).unwrap_or_default().desired.groups;
-    let names = datadir::entry_names(&Dirs::new(dir).groups)?;
+    let dirs = dirs_of(dir);
+    let groups = directory::load(&dirs.groups)
+        .unwrap_or_default()
+        .desired
+        .groups;
+    let names = datadir::entry_names(&dirs.groups)?;
     let ids = names.iter().filter_map(|name| name.parse::<u64>().ok());
     let mut found: BTreeMap<_, _> = ids.map(|id| (GroupId(id), String::new())).collect();
     for group in groups {
@@ -26,8 +31,9 @@ pub fn list(dir: &Path) -> Result<BTreeMap<GroupId, String>, String> {
 }
 
 /// Writes the volume of `group` to the new file `out`. Like a start, it cuts off a torn log tail.
-pub fn recover(dir: &Path, group: GroupId, out: &Path) -> Result<Recovered, String> {
-    let (_lock, dirs) = (datadir::lock_dir(dir)?, Dirs::new(dir));
+/// Also returns whether the log is corrupt: the image then lacks the entries after that place.
+pub fn recover(dir: &Path, group: GroupId, out: &Path) -> Result<(Recovered, bool), String> {
+    let (_lock, dirs) = (datadir::lock_dir(dir)?, dirs_of(dir));
     let unusable = |why: &str| {
         let log = dirs.groups_log.display();
         format!("cannot use the log in {log}: {why}; use the replica on another machine")
@@ -36,8 +42,12 @@ pub fn recover(dir: &Path, group: GroupId, out: &Path) -> Result<Recovered, Stri
         return Err(unusable("it is missing"));
     }
     let opened = wal::Wal::open(&dirs.groups_log, wal_options(&Knobs::default()));
-    let (_, stored) = opened.map_err(|error| unusable(&error.to_string()))?;
-    let log = stored.groups.get(&group);
+    let (logs, is_log_corrupt) = match &opened {
+        Ok((_, stored)) => (&stored.groups, false),
+        Err(wal::Error::Damaged(damaged)) => (damaged.groups_before_damage(), true),
+        Err(error) => return Err(unusable(&error.to_string())),
+    };
+    let log = logs.get(&group);
     let replica = StoredReplica {
         group,
         group_dir: &dirs.of_group(group),
@@ -45,5 +55,20 @@ pub fn recover(dir: &Path, group: GroupId, out: &Path) -> Result<Recovered, Stri
         log: log.ok_or_else(|| unusable("it has no entry of this volume"))?,
         first: BOOTSTRAP_POSITION.0,
     };
-    block_store::recover(&replica, out)
+    Ok((block_store::recover(&replica, out)?, is_log_corrupt))
+}
+
+/// Whether `dir` has replicas whose log was lost.
+pub fn is_set_aside(dir: &Path) -> bool {
+    let name = dir.file_name().unwrap_or_default();
+    name.to_string_lossy()
+        .starts_with(directory::DAMAGED_PREFIX)
+}
+
+fn dirs_of(dir: &Path) -> Dirs {
+    let mut dirs = Dirs::new(dir);
+    if is_set_aside(dir) {
+        (dirs.groups, dirs.groups_log) = (dir.to_owned(), dir.join("log"));
+    }
+    dirs
 }

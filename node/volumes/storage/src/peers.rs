@@ -165,11 +165,8 @@ impl Context {
     }
 
     fn propose_here(&self, group: GroupId, command: Vec<u8>) -> Response {
-        if self.is_disk_full.load(Ordering::Relaxed) {
-            return refuse(
-                Code::ReadOnly,
-                "the disk of the volume's leader is nearly full",
-            );
+        if self.is_disk_full.load(Ordering::Relaxed) || lock(&self.full_groups).contains(&group) {
+            return refuse(Code::ReadOnly, "the disk of a replica is nearly full");
         }
         Box::pin(self.groups.propose_now(group, command))
     }

@@ -244,6 +244,8 @@ async fn a_successor_reads_all_flushed_writes_and_fences_the_old_writer() {
     cluster.stop(1).await;
     let second = cluster.attach(2, 2).await;
     cluster.check(&second, 10).await;
+    cluster.write(&second, 0).await; // Its first chunk is sent as a discard.
+    cluster.check(&second, 0).await;
     cluster.write(&second, 50).await;
 
     let third = cluster.attach(3, 3).await;
@@ -356,4 +358,29 @@ async fn a_copy_repairs_a_lost_image_and_equals_the_offline_image() {
     cluster.stop(1).await;
     crate::offline::recover(&dir, GROUP, &out).unwrap();
     assert!(std::fs::read(out).unwrap() == copy);
+
+    // A disk has garbled the sector that it was about to write, so the replica was set aside.
+    let (aside, out) = (dir.join("damaged-1"), cluster.dir.path().join("salvaged"));
+    std::fs::rename(dir.join("groups"), &aside).unwrap();
+    garble_log_tail(&aside.join("log"));
+    assert!(crate::offline::list(&aside).unwrap().contains_key(&GROUP));
+    let (_, is_log_corrupt) = crate::offline::recover(&aside, GROUP, &out).unwrap();
+    assert!(is_log_corrupt && std::fs::read(out).unwrap() == copy);
+}
+
+/// Garbles the sectors that were not written for their segment.
+fn garble_log_tail(log: &std::path::Path) {
+    for name in host::datadir::entry_names(log).unwrap() {
+        let Some(Ok(segment)) = name.get(..20).map(str::parse::<u64>) else {
+            continue;
+        };
+        let mut bytes = std::fs::read(log.join(&name)).unwrap();
+        for sector in bytes.chunks_mut(512).rev() {
+            if sector[8..16] == segment.to_le_bytes() {
+                break;
+            }
+            sector[0] ^= 1;
+        }
+        std::fs::write(log.join(name), bytes).unwrap();
+    }
 }

@@ -14,7 +14,7 @@ pub use self::advice::override_file;
 pub use summary::summary;
 
 use crate::Rehearsal;
-use blueprint::{Blueprint, START_MS_DEFAULT};
+use blueprint::Blueprint;
 use serde_json::json;
 use service::spec::Mode;
 use verdict::{Class, Grade, counted};
@@ -28,7 +28,7 @@ pub fn html(cluster: &Blueprint, result: &Rehearsal) -> String {
         json!({
             "name": service.spec.name,
             "replicas": (service.spec.mode == Mode::Replicated).then_some(service.spec.replicas),
-            "start_ms": service.start_ms.unwrap_or(START_MS_DEFAULT),
+            "start_ms": service.start_or_default_ms(),
             "is_assumed": service.start_ms.is_none(),
         })
     });

@@ -76,7 +76,8 @@ impl Options {
     }
 
     /// Whether `outage` needs another run after these, which are in the order of their seeds.
-    fn needs_run(&self, outage: &Outage, reports: &[Report]) -> bool {
+    /// `others` has the first run of each outage before it.
+    fn needs_run(&self, outage: &Outage, reports: &[Report], others: &[&[Figures]]) -> bool {
         let count = reports.len() as u64;
         if let Some(seeds) = self.seeds {
             return count < seeds;
@@ -88,11 +89,14 @@ impl Options {
             .iter()
             .filter_map(|report| report.rehearsed.as_ref());
         let runs = Vec::from_iter(runs.map(|run| run.figures.as_slice()));
-        // The first run has the worst leader. An overview repeats it only to measure a time.
+        // The first run has the worst leader. An overview repeats it only to measure a time that no
+        // other outage confirms, as the power loss of a machine does for its freeze.
         let is_overview = self.outage.is_empty() && self.max_outage.is_empty();
-        if is_overview && matches!(runs[..], [only] if only.iter().all(Figures::is_all_or_nothing))
-        {
-            return false;
+        if is_overview && let [only] = runs[..] {
+            let mut confirming = others.iter();
+            return !only.iter().all(Figures::is_all_or_nothing)
+                && !confirming.any(|other| rehearsal::have_converged(&[*other, only]))
+                && count < SEEDS_MAX;
         }
         count < SEEDS_MAX && !rehearsal::have_converged(&runs)
     }
@@ -159,9 +163,15 @@ fn run_outages(
             );
         });
         open.retain(|outage| {
+            let before = outages
+                .iter()
+                .take_while(|other| other.title != outage.title);
+            let firsts =
+                before.filter_map(|other| reports.get(&other.title)?.first()?.rehearsed.as_ref());
+            let others = Vec::from_iter(firsts.map(|run| run.figures.as_slice()));
             reports
                 .get(&outage.title)
-                .is_some_and(|known| options.needs_run(outage, known))
+                .is_some_and(|known| options.needs_run(outage, known, &others))
         });
         let next = seeds.end() + 1;
         seeds = next..=next;

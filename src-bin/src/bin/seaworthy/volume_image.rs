@@ -11,12 +11,19 @@ pub(crate) async fn run(args: VolumeImage, output: Output) -> Result<Exit, Error
     let (env, file) = (os::env("debug")?, args.file.clone());
     let io_thread = env.io_threads.open("volume image");
     let written = io_thread.run(move || write(&args)).await;
-    let image = written.map_err(|closed| Error::local(closed.to_string(), ""))??;
+    let (image, is_log_corrupt) =
+        written.map_err(|closed| Error::local(closed.to_string(), ""))??;
+    let log = if is_log_corrupt {
+        "corrupt: later writes are missing"
+    } else {
+        "intact"
+    };
     let text = match output {
         Output::Table => table::pairs(&[
             ("Image", file),
             ("Size", table::size(image.header.size_bytes())),
             ("Last entry", image.index.to_string()),
+            ("Log", log.to_owned()),
             ("Corrupt blocks", image.corrupt_blocks.len().to_string()),
         ]),
         Output::Json => {
@@ -24,23 +31,26 @@ pub(crate) async fn run(args: VolumeImage, output: Output) -> Result<Exit, Error
                 "file": file,
                 "size_bytes": image.header.size_bytes(),
                 "index": image.index,
+                "corrupt_log": is_log_corrupt,
                 "corrupt_blocks": image.corrupt_blocks,
             });
             format!("{whole:#}\n")
         }
     };
     os::print(&text).map_err(|_| Error::OutputClosed)?;
-    if image.corrupt_blocks.is_empty() {
+    if image.corrupt_blocks.is_empty() && !is_log_corrupt {
         Ok(Exit::Ok)
     } else {
         Ok(Exit::CheckFailed)
     }
 }
 
-fn write(args: &VolumeImage) -> Result<Recovered, Error> {
+fn write(args: &VolumeImage) -> Result<(Recovered, bool), Error> {
     // The directory of a machine, of its worker, or of the storage process itself.
     let dirs = ["worker/storage", "storage", ""].map(|inner| Path::new(&args.dir).join(inner));
-    let dir = dirs.iter().find(|dir| dir.join("groups").is_dir());
+    let dir = dirs
+        .iter()
+        .find(|dir| dir.join("groups").is_dir() || offline::is_set_aside(dir));
     let dir = dir.ok_or_else(|| {
         let message = format!("there are no replicas in {}", args.dir);
         Error::usage(message, "use the data directory of a worker, as root")

@@ -353,6 +353,7 @@ fn of_all_but_task_counts(
     ));
     if crash_loops::are_reported(api) {
         found.extend(crash_loops::of_services(cluster, api.handle.log_time_ms()));
+        found.extend(of_colocated_replicas(&cluster.fleet));
     }
     for (service, copies) in scheduler::standby::under_replicated_uploads(&cluster.fleet.view) {
         let name = &service.current.spec.name;
@@ -437,6 +438,17 @@ impl Standing {
         let lacks = !service.removing && counts.running + counts.completed < counts.desired;
         lacks.then(|| Kind::TasksMissing.of(name, format!("service {name} has {}", tasks())))
     }
+}
+
+fn of_colocated_replicas(fleet: &Fleet) -> Vec<HealthCondition> {
+    let view = &fleet.view;
+    let found = view.services.values().filter_map(|service| {
+        let worker = view.worker_name(scheduler::place::sole_worker(view, service)?);
+        let name = &service.current.spec.name;
+        let message = format!("service {name} has all its replicas on {worker}");
+        Some(Kind::ReplicasColocated.of(name, message))
+    });
+    found.collect()
 }
 
 fn of_role_changes(cluster: &ClusterState, now_ms: u64) -> Vec<HealthCondition> {

@@ -31,6 +31,7 @@ pub(crate) fn replication(view: &ClusterView, volume: &Volume) -> Option<VolumeR
         status,
         replicas,
         used_bytes: writer.and_then(|replica| replica.report?.used_bytes),
+        growth_error: writer.and_then(|replica| replica.report?.growth_error.clone()),
     })
 }
 
@@ -38,6 +39,13 @@ pub(crate) fn conditions(view: &ClusterView) -> Vec<HealthCondition> {
     let mut found = Vec::new();
     for (volume, replication) in in_use(view) {
         found.extend(of_volume(volume, &replication));
+        let (name, set) = (&volume.name, view.replica_set(volume));
+        if let Some(former) = set.and_then(|set| set.recovered_from.as_ref())
+            && former != name
+        {
+            let message = format!("volume {name} is a copy of {former} that may have newer data");
+            found.push(Kind::VolumeOrphaned.of(name, message));
+        }
     }
     for (id, storage) in &view.storage {
         let (size, free) = (storage.report.disk_bytes, storage.report.disk_free_bytes);
@@ -167,6 +175,12 @@ fn of_volume(volume: &Volume, replication: &VolumeReplication) -> Vec<HealthCond
             format!("has corrupt blocks on {}", replica.node),
         );
     }
+    if let Some(error) = &replication.growth_error {
+        add(
+            Kind::VolumeCannotGrow,
+            format!("cannot grow its file system: {error}"),
+        );
+    }
     let used = percent(replication.used_bytes.unwrap_or(0), volume.size_bytes);
     if used > USED_PERCENT_MAX {
         add(Kind::VolumeNearlyFull, format!("is {used}% full"));
@@ -258,6 +272,27 @@ pub(crate) mod tests {
             "volume blocks has 2 of 3 current replicas: m1, m2, m3 (rebuilding 40%)"
         );
         assert!(metrics(&view).contains("rebuilt_ratio{volume=\"blocks\",node=\"m3\"} 0.4\n"));
+    }
+
+    #[test]
+    fn a_copy_that_was_recovered_under_another_name_is_a_condition() {
+        let mut view = view_with(&[ReplicaState::Current; 3]);
+        for (former, expected) in [("blocks", vec![]), ("data", vec![Kind::VolumeOrphaned])] {
+            let set = view
+                .replica_sets
+                .get_mut(&("blocks".to_owned(), TaskId(1)))
+                .unwrap();
+            set.recovered_from = Some(former.to_owned());
+            assert_eq!(kinds(&view), expected);
+        }
+    }
+
+    #[test]
+    fn failed_growth_is_a_condition() {
+        let mut view = view_with(&[ReplicaState::Current; 3]);
+        let report = &mut view.storage.get_mut(&WorkerId(1)).unwrap().report;
+        report.replicas[0].growth_error = Some("permission denied".to_owned());
+        assert_eq!(kinds(&view), [Kind::VolumeCannotGrow]);
     }
 
     #[test]

@@ -194,7 +194,10 @@ impl Work<'_> {
         if let Some(worker) = fleet.volume_holders(name).find_map(|task| task.worker) {
             check_ready(&fleet, worker)?;
         }
-        Ok(fleet)
+        match fleet.transfer_obstacle(&self.volume) {
+            Some(why) => Err(Error::new(Code::Conflict, why)),
+            None => Ok(fleet),
+        }
     }
 
     async fn copy(&self) -> Result<(), Error> {

@@ -288,14 +288,19 @@ fn add_services(
         if info.completed_tasks > 0 && info.running_tasks == 0 {
             jobs.push(info.name.clone());
         } else if service.spec.health.is_none() && service.spec.schedule.is_none() {
+            // Such a task counts as running as soon as it has a process.
+            service.start_ms = service.start_ms.map(|ms| ms + service.recovery_ms());
             unchecked.push(info.name.clone());
         }
         blueprint.services.push(service);
     }
     blueprint.set_dependencies(graph);
     blueprint.leave_out_jobs(&jobs);
-    let what = "These name no health check, so their start times may end before they answer (see --start-time)";
-    blueprint.note_names(what, &unchecked);
+    let what = format!(
+        "These have no health check, so they are assumed to serve once they run, or with a volume {} s later (see --start-time)",
+        blueprint::RECOVERY_MS / 1_000
+    );
+    blueprint.note_names(&what, &unchecked);
 }
 
 /// The median time from the assignment of a task until it ran. The pull of its image does not

@@ -178,6 +178,7 @@ impl Run<'_> {
         self.load(specs).await?;
         self.check_origin()?;
         self.check_volumes(specs).await?;
+        self.check_network_volumes(specs).await?;
         self.check_external(specs).await?;
         let flag = self.options.replicate_volumes;
         if flag.unwrap_or(replication::was_chosen(
@@ -185,8 +186,11 @@ impl Run<'_> {
             &self.existing,
             &self.surplus,
         )) {
+            let own = self.existing.iter().chain(&self.surplus);
+            let own = Vec::from_iter(own.map(|service| service.name.clone()));
+            let foreign = replication::foreign_volumes(&self.stack, &own, self.remote).await?;
             // The volumes of images follow the label that this sets.
-            self.stack.replicate_volumes(specs);
+            self.stack.replicate_volumes(specs, &foreign);
             replication::warn_about_exceptions(&self.stack, specs, self.context);
         }
         let images = StackImages {
@@ -363,6 +367,32 @@ impl Run<'_> {
                 return Err(error
                     .hint("rename it, or share it with `external: true`")
                     .into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses to turn a volume with files into a network volume: its tasks would start without
+    /// them, and backups would go on copying the old ones under that name.
+    async fn check_network_volumes(&self, specs: &[Spec]) -> Result<(), Error> {
+        for spec in specs {
+            for network in &spec.container.network_volumes {
+                let name = &network.name;
+                let call = Call::<ShowVolume>::new().with(&VOLUME, name.clone());
+                let volume = match self.remote.call(call).await {
+                    Err(Error::Remote(error))
+                        if matches!(error.code, Code::NotFound | Code::Forbidden) =>
+                    {
+                        continue;
+                    }
+                    response => response?.0.volume,
+                };
+                if volume.copy.is_some() {
+                    let message = format!("a network volume would hide the files of volume {name}");
+                    let hint = "copy them to the server with `volume export`, and give the network \
+                                volume another `name`";
+                    return Err(error::Error::new(Code::Conflict, message).hint(hint).into());
+                }
             }
         }
         Ok(())

@@ -4,7 +4,7 @@
 
 use crate::{Context, Error};
 use api_types::Call;
-use api_types::operations::{ConvertVolume, ListVolumes};
+use api_types::operations::{ConvertVolume, ListVolumes, ShowVolume};
 use api_types::params::NAME_PREFIX;
 use api_types::services::ServiceInfo;
 use api_types::volumes::{ConvertVolumeRequest, VolumeInfo};
@@ -47,6 +47,25 @@ pub(super) fn was_chosen(stack: &Stack, existing: &[ServiceInfo], surplus: &[Ser
     services.max().is_some_and(|(_, has_label)| has_label)
 }
 
+/// The external volumes of another stack, or of a service that is not among `own`. Many files call
+/// their own data external, only to protect it from `docker compose down --volumes`.
+pub(super) async fn foreign_volumes(
+    stack: &Stack,
+    own: &[String],
+    remote: &Remote,
+) -> Result<Vec<String>, Error> {
+    let mut foreign = Vec::new();
+    for name in stack.external_volumes.keys() {
+        let volume = remote.call(of::<ShowVolume>(name)).await?.0.volume;
+        if volume.stack.is_some_and(|owner| owner != stack.name)
+            || volume.services.iter().any(|user| !own.contains(user))
+        {
+            foreign.push(volume.name);
+        }
+    }
+    Ok(foreign)
+}
+
 /// Names the data that `--replicate-volumes` does not protect.
 pub(super) fn warn_about_exceptions(stack: &Stack, specs: &[Spec], context: &Context) {
     for spec in specs {
@@ -57,7 +76,7 @@ pub(super) fn warn_about_exceptions(stack: &Stack, specs: &[Spec], context: &Con
             } else if stack.external_volumes.contains_key(volume)
                 && !stack.local_volumes.contains(volume)
             {
-                context.note(&format!("note: the external volume {volume} stays as it is; to replicate it, set `x-replicated: true`"));
+                context.note(&format!("note: the external volume {volume} stays as it is, because others own or use it; to replicate it, set `x-replicated: true`"));
             }
         }
     }

@@ -197,7 +197,8 @@ async fn drain(
     let volumes = remote.list(Call::<ListVolumes>::new()).await;
     let volumes = volumes.map_or_else(|_| Vec::new(), |(answer, _)| answer.volumes);
     let here = |volume: &&VolumeInfo| volume.node.as_deref() == Some(name);
-    for volume in volumes.iter().filter(here) {
+    let local = volumes.iter().filter(|volume| volume.replication.is_none());
+    for volume in local.filter(here) {
         let or_move = if volume.worker_path.is_some() {
             ""
         } else {

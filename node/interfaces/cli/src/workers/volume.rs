@@ -277,6 +277,13 @@ fn listing(volumes: &[VolumeInfo]) -> String {
             Some(transfer) if transfer.conversion => Some("converting".to_owned()),
             Some(transfer) => Some(format!("moving to {}", transfer.node)),
             None if volume.lost && volume.replication.is_none() => Some("files lost".to_owned()),
+            None if volume
+                .replication
+                .as_ref()
+                .is_some_and(|state| state.growth_error.is_some()) =>
+            {
+                Some("cannot grow".to_owned())
+            }
             None if volume.node_removed => Some("removed".to_owned()),
             None => volume.worker_path.as_deref().map(crate::printable),
         };
@@ -311,8 +318,13 @@ fn replica_details(replication: &VolumeReplication) -> String {
             table::or_dash(replica.state.map(|_| replica.corrupt_blocks)),
         ]
     });
+    let growth = replication
+        .growth_error
+        .as_deref()
+        .map(|error| format!("cannot grow: {}\n", crate::printable(error)))
+        .unwrap_or_default();
     format!(
-        "used: {}\n\n{}",
+        "used: {}\n{growth}\n{}",
         table::or_dash(replication.used_bytes.map(table::size)),
         table::table(&["replica", "state", "on disk", "corrupt blocks"], rows)
     )

@@ -346,6 +346,33 @@ fn a_snapshot_cannot_replace_a_committed_entry() {
     assert!(node.receive(offer(1)));
 }
 
+#[test]
+fn an_append_cannot_contradict_a_committed_entry() {
+    let history = |term| {
+        let mut wire = append();
+        (wire.index, wire.commit) = (1, 2);
+        wire.entries.truncate(1);
+        (wire.entries[0].index, wire.entries[0].term) = (2, term);
+        wire
+    };
+    let mut node = Node::new();
+    assert!(node.receive(history(2)));
+    assert!(node.receive(history(2)));
+    let probe = RaftMessage {
+        index: 2,
+        log_term: 3,
+        ..of(MessageType::MsgAppend)
+    };
+    for wire in [history(3), probe] {
+        let refused = admit(&open(wire).unwrap(), &node.raw);
+        assert_eq!(refused, Err(Invalid::Diverged(2)));
+    }
+    // Entry 7 has term 3 in this append, but the snapshot at entry 10 has term 2.
+    assert!(node.receive(snapshot_message()));
+    let refused = admit(&open(append()).unwrap(), &node.raw);
+    assert_eq!(refused, Err(Invalid::Diverged(7)));
+}
+
 /// Mostly small numbers, which collide with each other and with the node's state, and a few extreme
 /// ones.
 fn number() -> impl Strategy<Value = u64> {

@@ -183,12 +183,15 @@ mod tests {
             ("", false, true),
             ("x-replicated: true", true, true),
             ("x-replicated: false", false, false),
-            ("external: true", false, false),
+            ("external: true", false, true),
+            ("external: true, name: theirs", false, false),
             ("driver_opts: {o: bind, device: /srv/a}", false, false),
         ] {
             let mut read = file("", volume).unwrap();
             assert_eq!(read.specs[0].volumes[0].replicated, before, "{volume}");
-            read.stack.unwrap().replicate_volumes(&mut read.specs);
+            read.stack
+                .unwrap()
+                .replicate_volumes(&mut read.specs, &["theirs".to_owned()]);
             assert_eq!(read.specs[0].volumes[0].replicated, after, "{volume}");
         }
     }

@@ -526,7 +526,7 @@ fn mount_data_dir(
     {
         local::import(source, &mount.target, spec, report)?;
     }
-    report.note_item("these directories become volumes on a worker, and what tasks write stays there (with `:ro`, tasks can run anywhere)", source);
+    report.note_item("these directories become volumes, and what tasks write stays in the cluster (with `:ro`, tasks can run anywhere)", source);
     spec.volumes.push(mount);
     Ok(())
 }

@@ -287,6 +287,7 @@ impl Fleet {
         if task.state.is_end() || task.lost_ms.is_some() {
             return;
         }
+        let has_lost_storage = self.view.has_lost_storage(task);
         self.view.apply(change, at.time_ms);
         self.mark_dirty(Key::Task(id));
         let place = self.view.worker_name(worker);
@@ -294,6 +295,7 @@ impl Fleet {
             Some(there) if there.unreachable_ms.is_some() => {
                 format!("lost: worker {place} is unreachable")
             }
+            _ if has_lost_storage => format!("lost: the storage of worker {place} has failed"),
             Some(there) if there.cannot_save => {
                 format!("lost: worker {place} cannot write to its disk")
             }

@@ -23,6 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const FORMER_REPLICAS_MAX: usize = 64;
 /// Deleted copies beyond which the oldest no longer wait for removed machines.
 const DELETED_SETS_MAX: usize = 256;
+/// Replicas spread over this label, after those that their services name.
+const ZONE_LABEL: &str = "zone";
 
 /// How well a worker suits a replica. Lower is better, and earlier fields decide.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -32,6 +34,8 @@ struct Rank {
     is_leaving: bool,
     is_not_writer: bool,
     unmet_constraints: usize,
+    /// For each spread label, the replicas chosen so far that may fail with it.
+    shared_domains: Vec<usize>,
     /// It lacks the oldest volume that is mounted together with this one.
     is_apart: bool,
     /// The fields below move no replica.
@@ -58,7 +62,7 @@ impl Fleet {
         for mut set in Vec::from_iter(kept.cloned()) {
             let volume = self.view.volumes.get(&set.volume);
             if volume.is_none_or(|volume| volume.copy != Some(set.copy)) {
-                // Its transfer may have finished, so its replicas stay on their disks.
+                // Its transfer may have finished, so its replicas become a recovered volume.
                 self.forget_replica_set(set);
                 continue;
             }
@@ -115,6 +119,14 @@ impl Fleet {
             if set.is_deleted {
                 let holders = std::mem::take(&mut set.holders);
                 set.retired.extend(holders);
+                // Restored managers may not know all holders. A forgotten one would be recovered.
+                let reporting = self
+                    .view
+                    .storage
+                    .values()
+                    .filter(|storage| storage.replica(set.group).is_some());
+                set.retired
+                    .extend(reporting.filter_map(|storage| storage.node));
                 // A removed machine may rejoin with its disk, and then deletes its replica. Not so
                 // that of a lost volume: nobody has agreed to delete what may be the last copy.
                 if deleted > DELETED_SETS_MAX || self.view.redundancy(&set) == Redundancy::Lost {
@@ -192,7 +204,10 @@ impl Fleet {
     fn move_idle_volumes(&mut self) {
         let (view, mut moved) = (&self.view, Vec::new());
         for set in view.replica_sets.values() {
-            if view.workers.get(&set.writer).is_none_or(Worker::is_gone)
+            if view
+                .workers
+                .get(&set.writer)
+                .is_none_or(|writer| !view.is_storage_up(writer))
                 && let Some(volume) = view.volumes.get(&set.volume)
                 && (volume.copy, volume.worker) == (Some(set.copy), Some(set.writer))
                 && view.can_change_writer(volume)
@@ -222,6 +237,7 @@ impl Fleet {
             _ => (volume.worker.unwrap_or(set.writer), volume.size_bytes),
         };
         set.size_bytes = size_bytes;
+        set.is_partial = volume.copy != Some(set.copy);
         if writer != set.writer {
             if set.generation > 0 {
                 let [from, to] = [set.writer, writer].map(|id| self.view.worker_name(id));
@@ -303,10 +319,22 @@ impl Fleet {
 
     fn choose_replicas(&self, set: &ReplicaSet) -> BTreeSet<WorkerId> {
         let (view, joined) = (&self.view, self.joined_volumes(&set.volume));
-        let mut needs = Vec::new();
+        let (mut needs, mut labels) = (Vec::new(), Vec::new());
         for (service, _) in joined.iter().flat_map(|name| self.volume_users(name)) {
             needs.push(Requirements::new(service.id, &service.current.spec));
+            for label in &service.current.spec.placement.spread {
+                if !labels.contains(&label.as_str()) {
+                    labels.push(label.as_str());
+                }
+            }
         }
+        labels.push(ZONE_LABEL);
+        let reports = self.replica_reports(set);
+        let needed_bytes = reports
+            .iter()
+            .map(|(_, report)| report.allocated_bytes)
+            .max()
+            .unwrap_or(0);
         let together = joined
             .iter()
             .filter_map(|name| view.replica_set(view.volumes.get(name)?));
@@ -331,7 +359,9 @@ impl Fleet {
             let (id, storage) = (worker.id, view.storage.get(&worker.id).unwrap_or(&unused));
             let (is_voter, is_new) = (storage.is_in(&set.voters), !set.wanted.contains(&id));
             let state = storage.replica(set.group).map(|replica| replica.state);
+            // The confirmation of its last deletion would also count for the next one.
             if storage.is_in(&set.retired)
+                || is_new && storage.report.discarded.contains(&set.group)
                 || state == Some(ReplicaState::Failed) && !view.depends_on(set, id)
                 || !is_voter && (worker.storage_error.is_some() || storage.is_leaving)
             {
@@ -347,29 +377,29 @@ impl Fleet {
             let unmet = needs
                 .iter()
                 .filter(|need| need.matches_constraints(worker).is_err());
-            ranks.push(Rank {
+            let (disk_bytes, free_bytes) =
+                (storage.report.disk_bytes, storage.report.disk_free_bytes);
+            let added_bytes = if state.is_none() { needed_bytes } else { 0 };
+            let rank = Rank {
                 is_unable: is_unable && !is_voter,
                 // A writer with a full disk goes on, which only a member can.
                 is_leaving: storage.is_leaving
                     || storage.is_given_up && (is_down || id != set.writer),
                 is_not_writer: id != set.writer,
                 unmet_constraints: unmet.count(),
+                shared_domains: vec![0; labels.len()],
                 is_apart: !oldest.wanted.contains(&id),
                 is_new,
                 is_down,
                 is_empty: !is_voter,
-                is_short_of_space: storage.report.disk_free_bytes < storage.report.disk_bytes / 10,
+                is_short_of_space: free_bytes.saturating_sub(added_bytes) < disk_bytes / 10,
                 is_outside_stack: !of_stack.contains(&id),
                 replicas: counts.get(&id).copied().unwrap_or(0),
                 worker: id,
-            });
+            };
+            ranks.push((rank, worker));
         }
-        ranks.sort();
-        ranks
-            .iter()
-            .take(REPLICAS)
-            .map(|rank| rank.worker)
-            .collect()
+        choose_spread(ranks, &labels)
     }
 
     /// Waits for storage processes that are starting. Otherwise a group would begin with two
@@ -421,6 +451,29 @@ impl Fleet {
         let known = nodes.iter().filter_map(|node| self.storage_of(*node));
         known.map(|(worker, _)| worker).collect()
     }
+}
+
+/// Takes the best worker, counts it against those in its failure domains, and repeats.
+fn choose_spread(mut ranks: Vec<(Rank, &Worker)>, labels: &[&str]) -> BTreeSet<WorkerId> {
+    let mut chosen = BTreeSet::new();
+    while chosen.len() < REPLICAS
+        && let Some(at) = (0..ranks.len()).min_by_key(|at| &ranks[*at].0)
+    {
+        let (_, best) = ranks.swap_remove(at);
+        chosen.insert(best.id);
+        for (rank, worker) in &mut ranks {
+            // Neither a missing label nor a disk that would fill up is a reason to move a replica.
+            let lacks_space = rank.is_new && rank.is_short_of_space;
+            for (count, label) in rank.shared_domains.iter_mut().zip(labels) {
+                let values = worker.labels.get(*label).zip(best.labels.get(*label));
+                if !lacks_space && values.is_some_and(|(own, other)| own != other) {
+                    break;
+                }
+                *count += 1;
+            }
+        }
+    }
+    chosen
 }
 
 /// Follows the clock, so that a restored cluster passes the generations that its backup lacks.

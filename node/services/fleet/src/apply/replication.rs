@@ -219,8 +219,9 @@ impl Fleet {
         });
         let Some((worker, node, term)) = survivor else {
             return conflict(format!(
-                "volume {name} has no complete replica on {}: start the machine that has one, or \
-                 restore the volume from a backup",
+                "no complete replica of volume {name} has reported from {}: start its machine, \
+                 and retry when `volume ls` no longer shows it as down or starting; if none is \
+                 left, restore the volume from a backup",
                 worker.unwrap_or("a worker that is up")
             ));
         };

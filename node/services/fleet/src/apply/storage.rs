@@ -55,6 +55,7 @@ impl Fleet {
                 desired.groups.push(Group {
                     id: set.group,
                     volume: set.volume.clone(),
+                    is_partial: set.is_partial,
                     size_bytes: set.size_bytes,
                     founders: founders.unwrap_or_default(),
                     replicas: set.targets.clone(),
@@ -107,11 +108,27 @@ impl Fleet {
             let mut known =
                 BTreeSet::from_iter(self.view.replica_sets.values().map(|set| set.group));
             (new.node, new.report) = (Some(node), report.clone());
+            new.report
+                .replicas
+                .retain(|replica| replica.voters.len() + replica.learners.len() <= MEMBERS_MAX);
+            for replica in &new.report.replicas {
+                if !known.contains(&replica.group) && self.recover_volume(worker, replica, at) {
+                    known.insert(replica.group);
+                }
+            }
+            new.report
+                .unreachable
+                .retain(|peer| self.storage_of(*peer).is_some());
             new.report.discarded.retain(|group| known.contains(group));
-            new.report.replicas.retain(|replica| {
-                replica.voters.len() + replica.learners.len() <= MEMBERS_MAX
-                    && known.remove(&replica.group)
-            });
+            new.report
+                .replicas
+                .retain(|replica| known.remove(&replica.group));
+            for replica in &mut new.report.replicas {
+                replica.volume = String::new();
+                if let Some(error) = &mut replica.growth_error {
+                    *error = error.chars().take(MESSAGE_CHARS_MAX).collect();
+                }
+            }
         }
         let is_new_peer = old.node != new.node || old.report.address != new.report.address;
         self.view.storage.insert(worker, new);
@@ -188,4 +205,5 @@ fn forget_report(storage: &mut StorageNode) {
     (report.number, report.error) = (0, None);
     report.replicas.clear();
     report.discarded.clear();
+    report.unreachable.clear();
 }

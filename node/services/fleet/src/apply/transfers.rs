@@ -10,6 +10,7 @@ use crate::{Fleet, NAMES_MAX};
 use base::error::Refusal;
 use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::{TaskId, WorkerId};
+use cluster_types::storage::ReplicaState;
 use scheduler::filter::Requirements;
 use scheduler::model::{Service, Status, Task, Transfer, Volume, Worker};
 use scheduler::replicas::QUORUM;
@@ -79,6 +80,34 @@ impl Fleet {
             .values()
             .filter_map(with_transfer)
             .collect()
+    }
+
+    /// Why the transfer of `volume` must be cancelled now: waiting would block its failover, or
+    /// keep disks full that other volumes need.
+    pub fn transfer_obstacle(&self, volume: &Volume) -> Option<String> {
+        let (view, transfer) = (&self.view, volume.transfer?);
+        if view.replica_set(volume).is_some() {
+            let ids = volume.worker.into_iter().chain([transfer.to]);
+            let mut workers = ids.filter_map(|id| view.workers.get(&id));
+            if let Some(worker) = workers.find(|worker| worker.is_gone()) {
+                return Some(format!("worker {} is unreachable", worker.name));
+            }
+        }
+        let set = view
+            .replica_sets
+            .get(&(volume.name.clone(), transfer.copy))?;
+        let (mut full, mut usable) = (Vec::new(), 0);
+        for replica in view.replicas(set) {
+            if replica.has_state(ReplicaState::DiskFull) {
+                full.push(replica.worker.name.as_str());
+            } else if view.is_storage_up(replica.worker) {
+                usable += 1;
+            }
+        }
+        (!full.is_empty() && usable < QUORUM).then(|| {
+            let names = full.join(", ");
+            format!("its replicas do not fit on {names}: free disk space there, and try again")
+        })
     }
 
     /// For a restored state. Discards nothing: the old cluster may have finished these transfers.
@@ -428,9 +457,14 @@ impl Fleet {
         })
     }
 
-    pub(super) fn new_transfer(&mut self, to: WorkerId) -> Transfer {
+    pub(super) fn new_copy(&mut self) -> TaskId {
         let copy = self.view.next_task.max(TaskId(1));
         self.view.next_task = TaskId(copy.0.saturating_add(1));
+        copy
+    }
+
+    pub(super) fn new_transfer(&mut self, to: WorkerId) -> Transfer {
+        let copy = self.new_copy();
         let incarnation = self
             .worker_details
             .get(&to)

@@ -57,6 +57,12 @@ impl Managers {
         let place = usize::try_from(place).unwrap_or_default();
         all.get(place).copied().cloned().unwrap_or_default()
     }
+
+    /// The first turn of `address` that is not before `from`. For an unknown address, `from`.
+    pub(crate) fn turn_of(&self, address: &str, from: u64) -> u64 {
+        let mut turns = (0..self.count() as u64).map(|step| from.wrapping_add(step));
+        turns.find(|turn| self.at(*turn) == address).unwrap_or(from)
+    }
 }
 
 #[cfg(test)]
@@ -72,6 +78,8 @@ mod tests {
         assert!(!managers.update(&[]), "an empty list is ignored");
         let tried: Vec<String> = (0..4).map(|turn| managers.at(turn)).collect();
         assert_eq!(tried, ["c:1", "a:1", "b:1", "c:1"]);
+        let turns = ["a:1", "c:1", "d:1"].map(|address| managers.turn_of(address, 4));
+        assert_eq!(turns, [4, 6, 4]);
         managers.fallbacks = vec![word("a:1"), word("d:1")];
         assert_eq!((managers.count(), managers.at(3)), (4, word("d:1")));
     }

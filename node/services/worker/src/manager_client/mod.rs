@@ -106,8 +106,7 @@ struct Registered {
     incarnation: Incarnation,
     /// Newest version of the assignments that a heartbeat response has named.
     announced: watch::Sender<u64>,
-    /// The turn of the manager that last responded to a heartbeat or report.
-    working_turn: watch::Sender<u64>,
+    working: watch::Sender<long_poll::Working>,
 }
 
 impl Registered {
@@ -173,6 +172,7 @@ struct Channel {
     /// a new connection because a long poll took the idle one.
     pool: Pool,
     attempts: Attempts,
+    affinity: long_poll::Affinity,
     /// Whether a registration began since this flag was last reset.
     is_registered: bool,
 }
@@ -248,7 +248,8 @@ impl ManagerClient {
         };
         calls.attempts.reset();
         calls.is_registered = true;
-        (polls.turn, endpoints.turn) = (calls.turn, calls.turn);
+        polls.affinity = Default::default();
+        endpoints.affinity = Default::default();
         tokio::select! {
             // The first failure is the reason. If both fail together, that of the calls is more
             // precise.
@@ -312,6 +313,7 @@ impl ManagerClient {
             accepting.await;
             // The next connection shows the certificate.
             calls.disconnect(false);
+            calls.manager = self.manager(calls);
         }
         let assignments_version = if epoch == old_epoch { old_version } else { 0 };
         for from in adopted_from {
@@ -331,7 +333,7 @@ impl ManagerClient {
             assignments_version,
             incarnation,
             announced: watch::Sender::new(0),
-            working_turn: watch::Sender::new(calls.turn),
+            working: watch::Sender::new(long_poll::Working::of(calls)),
         })
     }
 
@@ -357,10 +359,12 @@ impl ManagerClient {
             match failure {
                 Ok(()) => {
                     last_response = self.clock.now();
-                    registered.on_response(calls.turn);
+                    registered.on_response(calls);
                     calls.attempts.reset();
                 }
                 Err(Failure::TryNext(reason) | Failure::Busy(reason)) => {
+                    // After a change of the list, the next turn could be the same manager.
+                    calls.turn = lock(&self.managers).turn_of(&calls.manager, calls.turn);
                     if self.clock.now().since(last_response) >= self.knobs.worker_silence_max {
                         return Failure::TryNext(reason);
                     }
@@ -649,6 +653,7 @@ impl ManagerClient {
             manager: String::new(),
             pool: Pool::new(self.clock.clone()),
             attempts: Attempts::idempotent(&retry),
+            affinity: Default::default(),
             is_registered: false,
         }
     }

@@ -72,6 +72,11 @@ pub trait Device: Send + Sync {
     /// Succeeds only if everything that was written to this mount is committed.
     fn sync(&self) -> Outcome<()>;
 
+    /// Why the file system could not grow to the size of its volume.
+    fn growth_error(&self) -> BoxFuture<'static, Option<String>> {
+        Box::pin(async { None })
+    }
+
     /// Unmounts, flushes, gives up the lease and exits. Waits while there is no quorum.
     fn detach(&self) -> Outcome<()>;
 

@@ -16,6 +16,9 @@ const POLL_MIN: Duration = Duration::from_millis(100);
 const POLL_MAX: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// A process that lets so many requests in a row time out is replaced. The number doubles each
+/// time, because a start on a slow disk may need longer.
+const TIMEOUTS_MAX: u32 = 2;
 /// A shorter outage, such as a restart, is not reported.
 const OUTAGE_MIN: Duration = Duration::from_secs(5);
 
@@ -26,6 +29,8 @@ struct Link {
     auth: watch::Receiver<Auth>,
     last_report: Option<(StorageReport, Instant)>,
     last_response: Instant,
+    /// Since the last response.
+    timeouts: u32,
 }
 
 /// Replicas on the disk are served at once, also without managers.
@@ -48,6 +53,7 @@ pub(super) async fn run(
         auth,
         last_report: None,
         last_response: clock.now(),
+        timeouts: 0,
     };
     let mut pause = RETRY_MIN;
     loop {
@@ -94,8 +100,16 @@ impl Link {
             }
             let syncing = self.mounter.sync_storage(&mut control, desired.as_ref());
             let synced = clock.timeout(REQUEST_TIMEOUT, syncing).await;
-            let mut report = synced.map_err(|_| "the storage process does not respond")??;
-            self.last_response = clock.now();
+            let Ok(synced) = synced else {
+                self.timeouts += 1;
+                if self.timeouts >= TIMEOUTS_MAX && self.timeouts.is_power_of_two() {
+                    tracing::warn!("the storage process hangs; restarting it");
+                    self.mounter.host().stop_storage().await;
+                }
+                return Err("the storage process does not respond".to_owned());
+            };
+            let mut report = synced?;
+            (self.last_response, self.timeouts) = (clock.now(), 0);
             self.add_usage(&mut report);
             if self.report(report) {
                 interval = POLL_MIN;
@@ -118,6 +132,7 @@ impl Link {
                 .iter_mut()
                 .find(|replica| Some(replica.group) == group);
             if let Some((replica, (available, total))) = replica.zip(volume.space) {
+                replica.growth_error.clone_from(&volume.growth_error);
                 let block_bytes = replica.size_bytes.checked_div(total);
                 replica.used_bytes =
                     block_bytes.map(|bytes| bytes * total.saturating_sub(available));

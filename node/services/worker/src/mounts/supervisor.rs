@@ -200,8 +200,10 @@ impl Supervisor {
                 .ok()
                 .flatten()
                 .map(|stat| (stat.f_bavail, stat.f_blocks));
+            let growth_error = device.growth_error().await;
             self.mounts.table.send_if_modified(|table| {
-                table.volumes.entry(self.name.clone()).or_default().space = space;
+                let volume = table.volumes.entry(self.name.clone()).or_default();
+                (volume.space, volume.growth_error) = (space, growth_error);
                 false // Nobody waits for it.
             });
             self.mounts.env.clock.sleep(SPACE_INTERVAL).await;

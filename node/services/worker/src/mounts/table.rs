@@ -49,6 +49,7 @@ pub(super) struct Volume {
     pub(super) failure: Option<String>,
     /// Available and total blocks of the file system.
     pub(super) space: Option<(u64, u64)>,
+    pub(super) growth_error: Option<String>,
 }
 
 impl User {

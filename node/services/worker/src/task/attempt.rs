@@ -404,6 +404,8 @@ impl Task {
         timing: &Timing,
         effects: &mut Vec<Effect>,
     ) {
+        let follows_mount = !self.assignment.replicated.is_empty()
+            && self.assignment.spec.restart.condition != RestartCondition::Never;
         match (&mut self.phase, found) {
             (Phase::Preparing, _) => self.phase = Phase::Unprepared { at_ms: now_ms },
             (Phase::Launching, Ok(handle)) => self.up(handle, now_ms),
@@ -423,6 +425,13 @@ impl Task {
                 let stop = self.stop_signal();
                 self.signal(if killed { Signal::Kill } else { stop }, effects);
                 self.advance_stop(now_ms, timing, effects);
+            }
+            // A power cut is a lost mount, not a failure of the task. With a backoff, a machine
+            // that returns would cause more downtime than one that stays off.
+            (Phase::Launching | Phase::Running { .. }, Err(Exit::UNKNOWN)) if follows_mount => {
+                self.exit = Some(Exit::UNKNOWN);
+                self.is_restarting = true;
+                self.phase = Phase::Waiting { at_ms: now_ms };
             }
             (Phase::Launching | Phase::Running { .. } | Phase::Stopping { .. }, Err(exit)) => {
                 self.exited(exit, now_ms);

@@ -516,6 +516,21 @@ fn a_lost_mount_kills_the_task_and_is_neither_a_failure_nor_a_success() {
 }
 
 #[test]
+fn power_cuts_cause_no_backoff_on_a_replicated_volume() {
+    let mut task = replicated(Spec::new("db", &["db"]));
+    for attempt in 1..10 {
+        task.step(Input::Volumes(VolumeState::Pending));
+        task.step(Input::Resumed {
+            found: Err(Exit::UNKNOWN),
+        });
+        assert_eq!(task.task.attempts(), attempt);
+        task.step(Input::Volumes(VolumeState::Mounted));
+        assert_eq!(task.task.attempts(), attempt + 1);
+        task.started();
+    }
+}
+
+#[test]
 fn a_task_without_a_quorum_does_not_become_unhealthy() {
     let mut task = replicated(checked());
     task.step(Input::Volumes(VolumeState::Frozen));

@@ -44,9 +44,14 @@ impl Destination {
     pub(super) fn open(top: &Path) -> io::Result<Self> {
         let link_targets = top.with_extension("links");
         tree::remove(&link_targets)?;
+        let cursor = Cursor::open(top)?;
+        // The files must not inherit an ACL from the worker's directory. Usually there is none.
+        for name in ["system.posix_acl_default", "system.posix_acl_access"] {
+            fs::fremovexattr(cursor.dir(), name).ok();
+        }
         Ok(Destination {
             top: top.to_owned(),
-            cursor: Cursor::open(top)?,
+            cursor,
             deferred: Vec::new(),
             held_bytes: 0,
             link_targets,

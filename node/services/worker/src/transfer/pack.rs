@@ -3,7 +3,7 @@
 //! The archive stays proportional to what the files take on disk: holes are skipped, and paths that
 //! exceed `PATH_MAX` are not spelled out, which would be quadratic in the depth.
 
-use super::pax::{self, Records};
+use super::pax::{self, ATTRIBUTE_BYTES_MAX, Records};
 use super::sparse::{self, Extents};
 use crate::tree::{Entry, Event, Walker, about};
 use rustix::fs::{self, FileType, Stat};
@@ -19,8 +19,6 @@ use worker_protocol::volume::ARCHIVE_END;
 
 /// How far the times of files can be behind the clock.
 const TICK_MS: i64 = 10;
-/// The kernel's limit for an extended attribute, and for the list of their names.
-const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 /// `PATH_MAX`. `tar` could not extract a longer path either.
 const PATH_BYTES_MAX: usize = 4096;
 /// The memory for the paths of files with several hard links. Further files get a number.

@@ -7,6 +7,8 @@ use std::io;
 pub(super) const BLOCK_BYTES: usize = 512;
 /// Maximum length of the extended headers of an entry.
 pub(super) const EXTENSION_BYTES_MAX: u64 = 4 << 20;
+/// The kernel's limit for an extended attribute, and for the list of their names.
+pub(super) const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 /// Begins a comment with the record of the files from a project. Other programs ignore comments.
 pub(super) const IMPORTED: &[u8] = b"seaworthy-imported ";
 /// The depth of an entry whose path is too long to repeat. Its parent is the latest directory one

@@ -90,6 +90,8 @@ fn a_copy_has_the_same_files_modes_times_and_links() {
         5
     );
     import(&mut copies, "a.2", &archive).unwrap();
+    let [before, after] = [&old, &new].map(|top| checksum::of_tree(top).unwrap());
+    assert_eq!(before, after);
     let with_holes = export(&mut copies, "a.2");
     assert!(with_holes.len() < archive.len() / 2);
     import(&mut copies, "a.3", &with_holes).unwrap();

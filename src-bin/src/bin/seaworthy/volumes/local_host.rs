@@ -188,6 +188,11 @@ impl Device for LocalDevice {
         outcome(async move { handle.sync().await })
     }
 
+    fn growth_error(&self) -> BoxFuture<'static, Option<String>> {
+        let handle = Arc::clone(&self.handle);
+        Box::pin(async move { handle.growth_error().await })
+    }
+
     fn detach(&self) -> Outcome<()> {
         let handle = Arc::clone(&self.handle);
         outcome(async move { handle.detach().await })

@@ -1,7 +1,7 @@
 //! Replicated volumes, with storage processes that carry out their orders at once.
 
 use super::*;
-use base::types::Index;
+use base::types::{GroupId, Index, NodeId};
 use cluster_types::storage::{ReplicaReport, ReplicaState, StorageReport};
 use scheduler::replicas::{Redundancy, ReplicaSet};
 use service::Desired;
@@ -60,6 +60,26 @@ impl TestFleet {
             ..WorkerReports::default()
         }];
         self.apply_ok(Command::WorkerReports { batch });
+    }
+
+    /// `name` reports a replica of `data` in group 7, which the managers have never heard of.
+    fn report_unknown_replica(&mut self, name: &str, is_partial: bool) {
+        let worker = self.worker(name).id;
+        let replica = ReplicaReport {
+            group: GroupId(7),
+            volume: "data".to_owned(),
+            is_partial,
+            is_leader: name == "w3",
+            voters: THREE.map(|name| NodeId(self.worker(name).id.0)).into(),
+            size_bytes: 1 << 30,
+            ..ReplicaReport::default()
+        };
+        let report = StorageReport {
+            incarnation: Incarnation(worker.0),
+            replicas: vec![replica],
+            ..StorageReport::default()
+        };
+        self.report_storage(worker, report);
     }
 
     fn run_storage(&mut self) {
@@ -138,6 +158,22 @@ fn services_fail_over_together_to_a_current_replica() {
     );
     assert_eq!([1, 2].map(|id| test.task(id).desired), [Desired::Stop; 2]);
     assert!(test.replica_set().generation > generation);
+}
+
+#[test]
+fn a_writer_fails_over_once_both_other_replicas_cannot_reach_it() {
+    let mut test = TestFleet::with_replicas(&THREE);
+    let writer = test.worker("w1").id;
+    for name in ["w2", "w3"] {
+        assert!(test.task(1).is_live());
+        let (witness, storage) = (test.worker(name).id, &test.cluster.fleet.view.storage);
+        let mut report = storage[&witness].report.clone();
+        report.unreachable.extend(storage[&writer].node);
+        test.report_storage(witness, report);
+        test.converge();
+    }
+    assert_ne!(test.replica_set().writer, writer);
+    assert_eq!([1, 2].map(|id| test.task(id).desired), [Desired::Stop; 2]);
 }
 
 #[test]
@@ -288,4 +324,122 @@ fn a_conversion_outlasts_the_specification_and_keeps_the_original_until_its_end(
     }
     test.run_storage();
     assert!(test.cluster.fleet.view.replica_sets.is_empty());
+}
+
+#[test]
+fn replicas_spread_over_zones_and_over_the_labels_of_their_services() {
+    for label in ["zone", "rack"] {
+        let mut test = TestFleet::with_replicas(&FOUR);
+        let mut reader = replicated("reader");
+        reader.placement.spread = vec!["rack".to_owned()];
+        test.create(reader);
+        for (name, value) in FOUR.into_iter().zip(["a", "a", "b", "c"]) {
+            assert_eq!(test.current_replicas(), THREE);
+            test.apply_ok(Command::WorkerSet {
+                name: name.to_owned(),
+                availability: None,
+                labels: [(label.to_owned(), Some(value.to_owned()))].into(),
+            });
+            test.run_storage();
+        }
+        assert_eq!(test.current_replicas(), ["w1", "w3", "w4"]);
+    }
+}
+
+#[test]
+fn a_service_gets_the_replicas_that_are_newer_than_the_managers_state() {
+    let mut test = TestFleet::with_workers(&THREE);
+    test.down("w2");
+    test.report_unknown_replica("w1", false);
+    assert_eq!(test.redundancy(), Redundancy::Unavailable);
+    test.register("w2").unwrap();
+    test.report_unknown_replica("w2", false);
+    test.report_unknown_replica("w3", false);
+    test.create(replicated("app"));
+    test.converge();
+    test.run_storage();
+    assert_eq!(test.replica_set().group, GroupId(7));
+    assert!(test.replica_set().founders.is_empty());
+    assert_eq!(test.current_replicas(), THREE);
+}
+
+#[test]
+fn a_second_or_partial_copy_gets_another_name_and_can_be_removed() {
+    for (mut test, is_partial) in [
+        (TestFleet::with_replicas(&THREE), false),
+        (TestFleet::with_workers(&THREE), true),
+    ] {
+        let before = test.cluster.fleet.view.volumes.get("data").cloned();
+        for name in THREE {
+            test.report_unknown_replica(name, is_partial);
+        }
+        let name = "recovered-7".to_owned();
+        test.apply_ok(Command::VolumeRemove { name });
+        test.run_storage();
+        let view = &test.cluster.fleet.view;
+        assert_eq!(view.volumes.get("data"), before.as_ref());
+        assert!(
+            view.replica_sets
+                .values()
+                .all(|set| set.group != GroupId(7))
+        );
+    }
+}
+
+#[test]
+fn an_idle_volume_leaves_a_worker_whose_storage_has_failed() {
+    let mut test = TestFleet::with_replicas(&THREE);
+    test.report(1, State::Failed);
+    test.report(2, State::Failed);
+    let report = StorageReport {
+        error: Some("it has exited".to_owned()),
+        ..StorageReport::default()
+    };
+    test.report_storage(test.worker("w1").id, report);
+    assert_eq!(test.replica_set().writer, test.worker("w2").id);
+}
+
+fn convert(replicated: bool) -> Command {
+    Command::VolumeConvert {
+        name: "data".to_owned(),
+        replicated,
+        size_bytes: None,
+    }
+}
+
+fn transfer_obstacle(test: &TestFleet) -> Option<String> {
+    let fleet = &test.cluster.fleet;
+    fleet.transfer_obstacle(&fleet.view.volumes["data"])
+}
+
+#[test]
+fn a_transfer_gives_way_to_a_failover() {
+    let mut test = TestFleet::with_replicas(&THREE);
+    test.apply_ok(convert(false));
+    assert_eq!(transfer_obstacle(&test), None);
+    test.apply_ok(Command::WorkerReachability {
+        term: test.term,
+        worker: test.worker("w1").id,
+        epoch: test.worker("w1").epoch,
+        is_reachable: false,
+    });
+    assert!(transfer_obstacle(&test).unwrap().contains("w1"));
+}
+
+#[test]
+fn a_conversion_ends_when_it_has_filled_two_disks() {
+    let mut test = TestFleet::with_workers(&THREE);
+    test.create(with_volume(spec("db", 1), "data"));
+    test.converge();
+    test.report(1, State::Running);
+    test.apply_ok(convert(true));
+    test.run_storage();
+    for name in ["w2", "w3"] {
+        assert_eq!(transfer_obstacle(&test), None);
+        let worker = test.worker(name).id;
+        let mut report = test.cluster.fleet.view.storage[&worker].report.clone();
+        report.replicas[0].state = ReplicaState::DiskFull;
+        test.report_storage(worker, report);
+    }
+    assert!(transfer_obstacle(&test).unwrap().contains("w2, w3"));
 }

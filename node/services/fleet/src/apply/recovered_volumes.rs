@@ -1,0 +1,83 @@
+//! Makes volumes of replicas that the managers do not know, as after a restore from a backup.
+//!
+//! Otherwise the next `apply` would start with an empty volume, and the data would stay hidden on
+//! the disks. A recovered volume is an ordinary one: it can be mounted, exported and removed.
+
+use crate::{Fleet, NAMES_MAX};
+use base::feature_level;
+use base::records::EntryContext;
+use base::types::{Index, Term, WorkerId};
+use cluster_types::storage::ReplicaReport;
+use scheduler::model::Volume;
+use scheduler::replicas::ReplicaSet;
+use service::check;
+use service::spec::check_size_limit;
+
+/// Bounds what workers can add to the state.
+const RECOVERED_MAX: usize = 256;
+
+impl Fleet {
+    /// Returns whether the unknown group of `replica` now has a volume.
+    pub(super) fn recover_volume(
+        &mut self,
+        worker: WorkerId,
+        replica: &ReplicaReport,
+        at: EntryContext,
+    ) -> bool {
+        let (former, size_bytes) = (&replica.volume, replica.size_bytes);
+        let sets = self.view.replica_sets.values();
+        // A replica that is still being opened reports its members and its size later.
+        if at.feature_level < feature_level::V0_2
+            || replica.voters.is_empty()
+            || size_bytes == 0
+            || check::name("the volume's name", former).is_err()
+            || check_size_limit(former, size_bytes).is_err()
+            || self.view.volumes.len() >= NAMES_MAX
+            || sets.filter(|set| set.recovered_from.is_some()).count() >= RECOVERED_MAX
+        {
+            return false;
+        }
+        let is_free = |name: &String| {
+            self.view
+                .volumes
+                .get(name)
+                .is_none_or(|volume| volume.copy.is_none() && volume.transfer.is_none())
+        };
+        // Only an operator can choose between two copies, or accept an incomplete one.
+        let name = if is_free(former) && !replica.is_partial {
+            former.clone()
+        } else {
+            format!("recovered-{}", replica.group.0)
+        };
+        if !is_free(&name) {
+            return false;
+        }
+        let (copy, place) = (self.new_copy(), self.view.worker_name(worker));
+        let message = format!("volume {name} recovered from a replica of {former} on {place}");
+        self.emit("volume.recovered", worker, message, at);
+        let stack = self.stack_of_volume(&name).map(str::to_owned);
+        self.store_volume(Volume {
+            name: name.clone(),
+            worker: Some(worker),
+            copy: Some(copy),
+            is_replicated: true,
+            size_bytes,
+            stack,
+            ..Volume::default()
+        });
+        // This replica may be stale, so the report of any leader replaces its members.
+        let set = ReplicaSet {
+            volume: name,
+            copy,
+            group: replica.group,
+            voters: replica.voters.clone(),
+            holders: replica.voters.clone(),
+            reported_at: Some((Term(0), Index(0))),
+            is_restored: true,
+            recovered_from: Some(former.clone()),
+            ..ReplicaSet::default()
+        };
+        self.store_replica_set(set, at);
+        true
+    }
+}
