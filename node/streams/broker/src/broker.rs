@@ -17,6 +17,7 @@ use crate::topics::info;
 use crate::{liveness, readiness, remote, retention, rolling, scrub, space};
 use base::knobs::Knobs;
 use base::types::Consistency;
+use futures::stream::{FuturesUnordered, StreamExt};
 use host::Groups;
 use kafka::Broker;
 use kafka::broker::*;
@@ -357,17 +358,23 @@ impl Broker for ClusterBroker {
         places: &'a [(TopicPartition, i64)],
         isolation: Isolation,
     ) -> BoxFuture<'a, ()> {
-        let mut changes = self.shared.changes.subscribe();
         let mut roles = self.shared.groups.subscribe_roles();
         Box::pin(async move {
             loop {
-                changes.mark_unchanged();
                 roles.mark_unchanged();
+                // Only these partitions wake it, so idle consumers add no cost to other writes.
+                // The subscriptions come before the check, or a record in between would be missed.
+                let locals = places
+                    .iter()
+                    .filter_map(|(place, _)| self.shared.copy_of(place));
+                let locals = Vec::from_iter(locals);
+                let mut applied =
+                    FuturesUnordered::from_iter(locals.iter().map(|it| it.applied.notified()));
                 let is_over = |(place, offset): &(TopicPartition, i64)| {
                     let position = self.position(place);
                     position.map_or(true, |position| position.end_for(isolation) > *offset)
                 };
-                if places.iter().any(is_over) {
+                if locals.len() < places.len() || places.iter().any(is_over) {
                     return;
                 }
                 // The order does not matter: both lead to the next look.
@@ -375,7 +382,7 @@ impl Broker for ClusterBroker {
                 // the fetch spin (`lost-majority`, seed 20608).
                 tokio::select! {
                     biased;
-                    Ok(()) = changes.changed() => {}
+                    Some(()) = applied.next() => {}
                     Ok(()) = roles.changed() => {}
                     else => std::future::pending().await,
                 }

@@ -16,7 +16,7 @@ use stream::offsets::Offsets;
 use stream::partition::Partition;
 use stream::transactions::Transactions;
 use stream_log::{Replacement, StreamLog, batch};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 #[derive(Debug, Default)]
 pub(crate) struct LocalPartition {
@@ -25,6 +25,8 @@ pub(crate) struct LocalPartition {
     /// Locked during file operations, so only on I/O threads. None while the partition is opened or
     /// replaced.
     pub(crate) log: Mutex<Option<StreamLog>>,
+    /// Wakes the fetches that wait for this partition, after each batch of commands.
+    pub(crate) applied: Notify,
     /// Whether commands were applied since the state was saved.
     pub(crate) is_unsaved: AtomicBool,
     /// Whether commands were applied since `retention` has looked.

@@ -609,6 +609,7 @@ impl StateMachine for Machine {
         self.local.is_unsaved.store(true, Ordering::Relaxed);
         self.local.is_busy.store(true, Ordering::Relaxed);
         self.save_if_due()?;
+        self.local.applied.notify_waiters();
         self.changes.send_modify(|count| *count += 1);
         Ok(Applied {
             entries: applied,
