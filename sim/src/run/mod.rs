@@ -260,7 +260,9 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         observer,
         Symptoms::new(key_history.clone()),
     );
+    let segments_before = cluster.world.network.counters().segments;
     let happened = Schedule::run(&faults, &plan.steps, plan.duration).await;
+    let segments = cluster.world.network.counters().segments - segments_before;
     done.store(true, Ordering::Relaxed);
     let calm = recorder.now();
     let ending = Ending {
@@ -270,6 +272,12 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         calm,
     };
     ending.run(&faults, workloads, report).await;
+    if calm > start {
+        let rate = segments as f64 / (calm - start).as_secs_f64();
+        report
+            .measures
+            .insert("messages_per_s".to_owned(), rate.round());
+    }
     if recorder.read(|recorded| recorded.failures.is_empty())
         && let Err(leak) = idle::check(cluster).await
     {
