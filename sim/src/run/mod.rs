@@ -260,9 +260,9 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         observer,
         Symptoms::new(key_history.clone()),
     );
-    let segments_before = cluster.world.network.counters().segments;
+    let before = cluster.world.network.counters();
     let happened = Schedule::run(&faults, &plan.steps, plan.duration).await;
-    let segments = cluster.world.network.counters().segments - segments_before;
+    let after = cluster.world.network.counters();
     done.store(true, Ordering::Relaxed);
     let calm = recorder.now();
     let ending = Ending {
@@ -272,11 +272,12 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         calm,
     };
     ending.run(&faults, workloads, report).await;
-    if calm > start {
-        let rate = segments as f64 / (calm - start).as_secs_f64();
-        report
-            .measures
-            .insert("messages_per_s".to_owned(), rate.round());
+    for (name, count) in [
+        ("messages_per_s", after.segments - before.segments),
+        ("network_bytes_per_s", after.bytes - before.bytes),
+    ] {
+        let rate = count as f64 / (calm - start).as_secs_f64().max(0.001);
+        report.measures.insert(name.to_owned(), rate.round());
     }
     if recorder.read(|recorded| recorded.failures.is_empty())
         && let Err(leak) = idle::check(cluster).await
