@@ -14,7 +14,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 from harness import NAME, ROOT, binary, die, until
 from harness.managers import Manager, Ports, founders, start_worker
-from harness.measure import cpu_seconds, machine, results, table
+from harness.measure import alternate, cpu_seconds, machine, table
 
 HTTP, PEER, WORKER, KAFKA = 24791, 24801, 24811, 24821  # first port of each kind
 LOOK_SECONDS = 0.002
@@ -158,7 +158,7 @@ def main(description, *functions, report=table):
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", default=",".join(parts))
     parser.add_argument("--quick", action="store_true")
-    parser.add_argument("--keep")
+    parser.add_argument("--rounds", type=int, default=1)
     args = parser.parse_args()
     wanted = args.only.split(",")
     if not set(wanted) <= set(parts):
@@ -168,11 +168,8 @@ def main(description, *functions, report=table):
     os.makedirs(os.path.join(ROOT, "target"), exist_ok=True)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the cluster is stopped, too
     machine(argparse.Namespace(dir=os.path.join(ROOT, "target")))
-    for part in parts:
+    for part in alternate(parts, args.rounds):
         if part in wanted:
             lines.clear()
             parts[part](args.quick)
-    if args.keep:
-        with open(args.keep, "a") as kept:
-            kept.writelines(json.dumps(row) + "\n" for row in results)
     report()

@@ -1,8 +1,10 @@
 """What benchmarks share: requests, the cost of processes, notes about the machine, and tables."""
 
 import asyncio
+import json
 import os
 import platform
+import re
 import statistics
 import subprocess
 import sys
@@ -12,7 +14,10 @@ from . import NAME
 
 ANSWER_SECONDS_MAX = 15  # longer than etcd or Seaworthy holds a write while there is no leader
 
+OURS = "Seaworthy"
+
 results = []
+samples = []
 
 
 async def exchange(port, method, path, body):
@@ -81,13 +86,18 @@ def fdatasync_us(directory):
     return medians
 
 
-def machine(args):
-    """Notes about the machine."""
+def hardware():
     with open("/proc/cpuinfo") as info:
         model = next((line.split(":", 1)[1].strip() for line in info if line.startswith("model name")), "unknown CPU")
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30
+    model = model.replace("(R)", "").replace(" Processor", "")
+    return f"{model}, {os.cpu_count()} cores, {memory:.0f} GiB, Linux {platform.release().split('-')[0]}"
+
+
+def machine(args):
+    """Notes about the machine."""
     mount = subprocess.run(["findmnt", "-n", "-o", "SOURCE,FSTYPE", "-T", args.dir], capture_output=True, text=True)
-    note(f"machine: {model}, {os.cpu_count()} cores, {memory:.0f} GiB, Linux {platform.release()}")
+    note(f"machine: {hardware()}")
     disk = " ".join(mount.stdout.split()) or "unknown"
     append, over = fdatasync_us(args.dir)
     note(f"disk: {disk}; 4 KiB + fdatasync, medians: {append:.0f} us appended, {over:.0f} us overwritten")
@@ -110,9 +120,61 @@ def show(head, rows):
             print("| " + " | ".join("-" * width for width in widths) + " |")
 
 
+def export(**fields):
+    """Appends a line of JSON to the file $BENCH_SAMPLES, from which ci/bench/run makes its tables."""
+    if path := os.environ.get("BENCH_SAMPLES"):
+        with open(path, "a") as file:
+            print(json.dumps(fields), file=file)
+
+
+def record_version(name, *command):
+    text = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    if number := re.search(r"\d+(\.\d+)+", text):  # conda-forge's Compose reports none.
+        export(version=f"{name} {number[0]}")
+        note(f"{name} {number[0]}")
+
+
+def record(system, what, value):
+    """Records the figure of one system in one round."""
+    samples.append({"system": system, "what": what, "value": value})
+    export(**samples[-1])
+    print(f"{NAME}: {system}: {what}: {figure(value)}", file=sys.stderr, flush=True)
+
+
+def alternate(systems, rounds):
+    """Yields each system once per round. Odd rounds are reversed, so that drift favors none."""
+    for number in range(rounds):
+        yield from reversed(systems) if number % 2 else systems
+
+
+def medians(recorded):
+    """The median of the rounds, by measurement and system."""
+    rounds = {}
+    for sample in recorded:
+        if sample.get("value") is not None:
+            rounds.setdefault(sample["what"], {}).setdefault(sample["system"], []).append(sample["value"])
+    return {what: {system: statistics.median(values) for system, values in systems.items()}
+            for what, systems in rounds.items()}
+
+
+def figure(value):
+    return "" if value is None else f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+
+
+def compare():
+    """Prints all that `record` got, with the ratio of our figure to each other one."""
+    peers = list(dict.fromkeys(sample["system"] for sample in samples if sample["system"] != OURS))
+    rows = []
+    for what, values in medians(samples).items():
+        ratios = [f"{values[OURS] / values[peer]:.2f}" if OURS in values and values.get(peer) else "" for peer in peers]
+        rows.append([what, *(figure(values.get(system)) for system in [OURS, *peers]), *ratios])
+    show(["Measurement", OURS, *peers, *(f"/ {peer}" for peer in peers)], rows)
+
+
 def result(what, ours, unit, swarm=None, note="", **more):
     """Records one result. Smaller is better, unless the unit is a rate."""
     results.append({"what": what, "ours": ours, "unit": unit, "swarm": swarm, "note": note, **more})
+    export(system=OURS, what=what, value=ours)
     print(f"{NAME}: {what}: {ours:,.3f} {unit} {note}", file=sys.stderr)
 
 
