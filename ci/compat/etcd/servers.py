@@ -130,10 +130,10 @@ class Servers:
         context.load_cert_chain(*own)
         return context
 
-    def etcd_members(self, count, security=None, flags=(), host="127.0.0.1"):
+    def etcd_members(self, count, security=None, flags=(), host="127.0.0.1", peer_scheme="http"):
         """Starts the processes etcd, etcd2, ... and returns their endpoints by these names."""
         ports = {f"etcd{n + 1 if n else ''}": PORT + 1 + 20 * n for n in range(count)}
-        peers = {name: f"http://127.0.0.1:{port}" for name, port in ports.items()}
+        peers = {name: f"{peer_scheme}://127.0.0.1:{port}" for name, port in ports.items()}
         endpoints = {name: f"{host}:{port + 1}" for name, port in ports.items()}
         members = ",".join(f"n{n}={peer}" for n, peer in enumerate(peers.values(), 1))
         if security == "certificate":
