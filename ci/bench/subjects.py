@@ -94,4 +94,9 @@ SUBJECTS = {
         Row("60 tasks run, s", "60 tasks run on 3 workers"),
         Row("Services created/s, one task each, 8 clients", "8 clients: services created, 1 task each"),
     ]),
+    "machines": Subject("Fifty machines", "", "machines", [
+        Row(label.format(machines))
+        for label in ("Messages/s per machine, of {}", "kB/s per machine, of {}", "Recovery of {}, s")
+        for machines in (5, 15, 50)
+    ]),
 }
