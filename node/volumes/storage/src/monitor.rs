@@ -34,6 +34,8 @@ struct Readiness {
     /// See [`Group::version`].
     #[prost(uint64, tag = "2")]
     version: u64,
+    #[prost(bool, tag = "3")]
+    is_disk_full: bool,
 }
 
 /// A request is empty, or has the readiness of a follower that waits for a change of members.
@@ -63,6 +65,7 @@ fn readiness(context: &Context, group: GroupId) -> Readiness {
         version: context
             .with_group(group, |group| group.version)
             .unwrap_or(0),
+        is_disk_full: context.is_disk_full.load(Ordering::Relaxed),
     }
 }
 
@@ -290,6 +293,8 @@ impl Monitor {
             if found.version > group.version {
                 return Ok(()); // This node has yet to get the latest desired state.
             }
+            // A full disk takes no resync, so waiting for it would block the moves that free it.
+            peer.is_active &= peer.has_state || !found.is_disk_full;
             peer.has_state &= found.is_exact;
         }
         // Managers delete replicas by the voters that they know. And a leader whose worker has no
