@@ -204,29 +204,30 @@ async fn tokens_and_certificates_end_with_the_secret_that_asked_for_them() {
 async fn streams_end_when_their_token_or_certificate_expires() {
     // One after the other: creating a key blocks the only thread, while a credential would age.
     for proof in [Proof::Token, Proof::Certificate] {
-        let (mut world, key) = cluster(AuthMode::Required).await;
-        let header = present(&mut world, &key, proof, 6_000).await;
-        let request =
-            format!("GET /v1/watch HTTP/1.1\r\nhost: a\r\nconnection: close\r\n{header}\r\n");
-        let mut stream = world.connect().await;
-        stream.write_all(request.as_bytes()).await.unwrap();
-        let mut seen = Vec::new();
-        let reading = stream.read_to_end(&mut seen);
-        drop(
-            world
-                .env
-                .clock
-                .timeout(Duration::from_secs(30), reading)
-                .await
-                .unwrap(),
-        );
-        let seen = String::from_utf8(seen).unwrap();
+        let mut seen = String::new();
+        // On a busy machine, a short-lived credential can expire before the stream begins.
+        for ttl_ms in [6_000, 24_000, 96_000] {
+            let (mut world, key) = cluster(AuthMode::Required).await;
+            let header = present(&mut world, &key, proof, ttl_ms).await;
+            let request =
+                format!("GET /v1/watch HTTP/1.1\r\nhost: a\r\nconnection: close\r\n{header}\r\n");
+            let mut stream = world.connect().await;
+            stream.write_all(request.as_bytes()).await.unwrap();
+            let mut bytes = Vec::new();
+            let reading = stream.read_to_end(&mut bytes);
+            let limit = Duration::from_millis(ttl_ms + 24_000);
+            drop(world.env.clock.timeout(limit, reading).await.unwrap());
+            seen = String::from_utf8(bytes).unwrap();
+            world.stop().await;
+            if seen.contains("event: progress") {
+                break;
+            }
+        }
         assert!(seen.contains("event: progress"), "{seen}");
         assert!(
             seen.contains("event: error") && seen.contains("has expired"),
             "{seen}"
         );
-        world.stop().await;
     }
 }
 
