@@ -333,7 +333,9 @@ fn replicas_spread_over_zones_and_over_the_labels_of_their_services() {
         let mut reader = replicated("reader");
         reader.placement.spread = vec!["rack".to_owned()];
         test.create(reader);
-        for (name, value) in FOUR.into_iter().zip(["a", "a", "b", "c"]) {
+        // A missing label counts as one more value. Only the last change allows a better spread.
+        let names = ["w1", "w2", "w4", "w3", "w4"];
+        for (name, value) in names.into_iter().zip(["a", "a", "a", "b", "c"]) {
             assert_eq!(test.current_replicas(), THREE);
             test.apply_ok(Command::WorkerSet {
                 name: name.to_owned(),
