@@ -61,9 +61,11 @@ SUBJECTS = {
         Row("CPU µs per request", "http: CPU time, µs", "≤ 1", ROUTE),
         Row("CPU µs without keep-alive", "http-new: CPU time, µs", "≤ 1", ROUTE_CONNECT),
     ]),
-    "etcd": Subject("Beside etcd", "etcd", "etcd load ranges batches failover", [
+    "etcd": Subject("Beside etcd", "etcd", "etcd load floor ranges batches failover", [
         Row("Puts/s, 1 client", "put, 1 client: calls a second"),
         *puts_and_gets("", limit=HTTP2),
+        *(Row(f"The same per {op}, beside the floor", f"{op}, 1,000 clients: * time, µs", peer="floor")
+          for op in ("put", "get")),
         Row("p99 of puts, 1,000 clients, ms", "put, 1,000 clients: p99, ms"),
         Row("Batched puts/s", "transactions of 100 puts, three nodes: *", "≥ 2",
             "one thread applies all writes (not profiled)"),
