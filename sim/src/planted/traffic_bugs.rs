@@ -188,6 +188,15 @@ pub(super) static TRAFFIC_BUGS: &[Bug] = &[
         crash_mode: None,
     },
     Bug {
+        name: "authenticated-connection-shared",
+        description: "a client gets a connection that another one has authenticated with NTLM",
+        injected_how: "callers and tasks: the proxy sees no header of the authentication",
+        injection: Injection::Traffic(TrafficBug::SharedLogin),
+        scenarios: &["short-proxy"],
+        checkers: &[Checker::Delivery],
+        crash_mode: None,
+    },
+    Bug {
         name: "stop-before-take-out",
         description: "a task gets its stop signal before all proxies have taken it out",
         injected_how: "workers: the time between the two is zero",

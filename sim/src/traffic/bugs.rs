@@ -21,6 +21,8 @@ pub enum TrafficBug {
     /// The table has only the first task of each service.
     OneTask,
     RetriedPost,
+    /// The proxy does not see that a connection is authenticated.
+    SharedLogin,
     /// The stop signal does not wait until proxies have taken the task out.
     NoDrain,
     /// A proxy keeps the first certificate of each route.

@@ -1,9 +1,9 @@
 //! What the proxy reads and changes in the heads of HTTP messages. Pure.
 
-use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE};
+use http::header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
 use http::uri::Authority;
-use http::{HeaderMap, HeaderName, HeaderValue, Uri, Version};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
 
 /// Headers that concern one connection only. hyper handles `Transfer-Encoding`.
 const HOP_BY_HOP: [&str; 6] = [
@@ -67,6 +67,26 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) -> bool {
         headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
     }
     is_websocket
+}
+
+/// Whether a request without a body may use the same connection as those of other clients.
+pub(crate) fn may_share(head: &Parts) -> bool {
+    head.method == Method::GET
+        && !head.headers.contains_key(UPGRADE)
+        && !authenticates_connection(&head.headers, AUTHORIZATION)
+}
+
+/// Whether credentials or challenges have a scheme that applies to all later requests, too.
+pub(crate) fn authenticates_connection(headers: &HeaderMap, name: HeaderName) -> bool {
+    let lists = headers.get_all(name).into_iter();
+    let mut elements = lists.flat_map(|list| list.as_bytes().split(|byte| *byte == b','));
+    elements.any(|element| {
+        let start = element.trim_ascii_start().get(..4).unwrap_or_default();
+        // Negotiate, Nego2, NTLM and Kerberos.
+        ["nego", "ntlm", "kerb"]
+            .iter()
+            .any(|scheme| start.eq_ignore_ascii_case(scheme.as_bytes()))
+    })
 }
 
 /// Says who sent a request, and how. What the client claims about that is removed.

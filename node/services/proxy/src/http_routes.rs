@@ -2,7 +2,8 @@
 //! safe.
 //!
 //! A connection of a client has at most one connection to a task. It is used again for the next
-//! request with the same destination, unless the task was taken out meanwhile.
+//! request with the same destination, unless the task was taken out meanwhile. When the client
+//! leaves, another one may get it ([`crate::upstream`]).
 
 use crate::addresses::client_of;
 use crate::admission::{Admitted, Refused};
@@ -17,19 +18,19 @@ use crate::outlier::Sample;
 use crate::pool::Target;
 use crate::response_time::{AskOnDrop, ResponseTime};
 use crate::retry::{Failure, Tries};
+use crate::upstream::Upstream;
 use crate::{Stage, acme, http_headers, http2_routes, probe, tls};
 use ::tls::first_bytes::FirstBytes;
 use base::sync::lock;
 use base::types::{ServiceId, TaskId};
 use bytes::Bytes;
-use http::header::CONNECTION;
+use http::header::{CONNECTION, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderValue, Request, Response, StatusCode, Version};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body as _, Incoming};
-use hyper::client::conn::http1::SendRequest;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use rand_chacha::rand_core::RngCore;
@@ -44,7 +45,6 @@ use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Time for a client to send its handshake, its next head, or a small body.
 pub(crate) const READ_MAX: Duration = Duration::from_secs(30);
@@ -53,7 +53,7 @@ const REUSE_MAX: Duration = Duration::from_millis(100);
 /// Maximum size of a head, and of a body that is kept for retries.
 pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 10;
 
-type Body = BoxBody<Bytes, hyper::Error>;
+pub(crate) type Body = BoxBody<Bytes, hyper::Error>;
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 /// A service and its target.
 pub(crate) type Destination = (ServiceId, u16);
@@ -110,17 +110,6 @@ struct State {
     spare: Option<Upstream>,
     /// Both sides of a WebSocket.
     upgrade: Option<(OnUpgrade, OnUpgrade, Option<Admitted>)>,
-}
-
-/// A connection to a task. Dropping it closes it.
-struct Upstream {
-    destination: Destination,
-    sender: SendRequest<Body>,
-    place: Arc<ConnectionGuard>,
-    /// Time without a byte after which it is closed, unless a request waits for its response.
-    idle_max: Option<Duration>,
-    is_waiting: Arc<AtomicBool>,
-    _close: DropGuard,
 }
 
 /// The body of a request.
@@ -245,14 +234,18 @@ impl Client {
         }));
         serving.await?;
         let upgrade = lock(&client.state).upgrade.take();
-        let upstream = lock(&client.state).upstream.take();
-        if let Some(((near, far, _admitted), upstream)) = upgrade.zip(upstream) {
+        let Some(upstream) = lock(&client.state).upstream.take() else {
+            return Ok(());
+        };
+        if let Some((near, far, _admitted)) = upgrade {
             let (mut near, mut far) = (TokioIo::new(near.await?), TokioIo::new(far.await?));
             tokio::select! {
                 biased; // Data before the end of the idle time.
                 copied = tokio::io::copy_bidirectional(&mut near, &mut far) => drop(copied?),
                 () = connection::silent(&upstream.place, upstream.idle_max) => {}
             }
+        } else {
+            client.proxy.idle_upstreams.offer(&client.proxy, upstream);
         }
         Ok(())
     }
@@ -385,6 +378,8 @@ impl Client {
     ) -> Result<Response<Incoming>, Refusal> {
         let is_whole = matches!(body, Payload::Whole(_));
         let is_safe = is_whole && head.method.is_safe();
+        let may_share = matches!(&body, Payload::Whole(bytes) if bytes.is_empty())
+            && http_headers::may_share(&head);
         let time = Arc::new(ResponseTime::new(&self.proxy.clock));
         let (mut unsent, copy) = match body {
             Payload::Whole(bytes) if head.method.is_idempotent() => {
@@ -408,12 +403,22 @@ impl Client {
         let response_max = response_max.unwrap_or(self.proxy.limits.response_max);
         let pause_max = response_max.max(self.proxy.limits.quiet_max);
         let (mut failed, mut tries) = (BTreeSet::new(), Tries::default());
+        // Only for the first try, and not if the service forbids sending a request twice.
+        let mut may_take_idle = may_share && tries.has_next(call.traffic.retry.as_ref());
         loop {
             let request = unsent.take().or_else(|| Some(copy.clone()?.map(full)));
             let request = request.ok_or(FAILED)?;
-            let mut upstream = match self.reuse(&call.shared, call.destination).await {
+            let own = self.reuse(&call.shared, call.destination).await;
+            let idle = if std::mem::take(&mut may_take_idle) && own.is_none() {
+                self.proxy.idle_upstreams.take(call, self.proxy.clock.now())
+            } else {
+                None
+            };
+            let is_shared = idle.is_some();
+            let mut upstream = match own.or(idle) {
                 Some(upstream) => upstream,
-                None => self.connect(call, failed.clone()).await?,
+                // Boxed, because this future is moved for each request.
+                None => Box::pin(self.connect(call, failed.clone())).await?,
             };
             if is_whole {
                 time.ask();
@@ -437,7 +442,20 @@ impl Client {
             upstream.is_waiting.store(false, Ordering::Relaxed);
             let place = &upstream.place;
             let (result, failure) = match result {
+                // The task may have closed the idle connection, which some announce with 408. That
+                // is no failure of the task, and costs the request no try.
+                Some(Err(_)) if is_shared => continue,
+                Some(Ok(response))
+                    if is_shared && response.status() == StatusCode::REQUEST_TIMEOUT =>
+                {
+                    continue;
+                }
                 Some(Ok(response)) => {
+                    upstream.is_private |= !may_share
+                        || http_headers::authenticates_connection(
+                            response.headers(),
+                            WWW_AUTHENTICATE,
+                        );
                     let status = response.status();
                     call.measured.responded(status.is_server_error());
                     place.record(call.caller, time.sample(status.is_server_error()));
@@ -544,47 +562,8 @@ impl Client {
 
     async fn connect(&self, call: &Call, failed: BTreeSet<TaskId>) -> Result<Upstream, Refusal> {
         let (place, stream) = self.open(call, failed).await?;
-        let (sender, driver) = hyper::client::conn::http1::Builder::new()
-            .max_buf_size(BUFFER_BYTES_MAX)
-            .preserve_header_case(true)
-            .handshake(TokioIo::new(stream))
-            .await
-            .map_err(|_| FAILED)?;
-        let driver: BoxFuture<'static, hyper::Result<()>> = Box::pin(driver.with_upgrades());
-        let closed = CancellationToken::new();
-        let _close = closed.clone().drop_guard();
-        let (idle_max, is_waiting) = (call.idle_max(), Arc::new(AtomicBool::new(true)));
-        let idle = idle_upstream(Arc::clone(&place), idle_max, Arc::clone(&is_waiting));
-        self.proxy.tasks.spawn(async move {
-            // Whoever waits for a response gets the error.
-            tokio::select! {
-                biased; // Data before the end of the idle time.
-                _ = closed.run_until_cancelled(driver) => {}
-                () = idle => {}
-            }
-        });
-        Ok(Upstream {
-            destination: call.destination,
-            sender,
-            place,
-            idle_max,
-            is_waiting,
-            _close,
-        })
-    }
-}
-
-/// Completes when a connection to a task is silent, and no request waits for its response.
-async fn idle_upstream(
-    place: Arc<ConnectionGuard>,
-    longest: Option<Duration>,
-    is_waiting: Arc<AtomicBool>,
-) {
-    loop {
-        connection::silent(&place, longest).await;
-        if !is_waiting.load(Ordering::Relaxed) {
-            return;
-        }
+        let started = Upstream::start(&self.proxy, call, place, stream).await;
+        started.map_err(|_| FAILED)
     }
 }
 

@@ -27,6 +27,8 @@
 //! `tls` with `acme`. [`tunnel`] leads to the containers of other workers. `routing` checks which
 //! tasks an alias leads to.
 //!
+//! `upstream` shares idle HTTP/1 connections between clients.
+//!
 //! `balancer` and [`proxy_protocol`] serve an external load balancer.
 //!
 //! `measured` follows each call for [`outcomes`]: whether the policy of its service lets it in, its
@@ -70,6 +72,7 @@ mod sliding;
 pub mod table;
 mod tls;
 pub mod tunnel;
+mod upstream;
 
 pub use addresses::{Addresses, Counted};
 pub use connection::allowed_ips;

@@ -12,6 +12,7 @@ use crate::relay::{Relays, Remote};
 use crate::routing::{self, Passing};
 use crate::table::{Frontend, Named, Service, Stage, Table};
 use crate::tunnel::{Request, Tunnels};
+use crate::upstream::IdleUpstreams;
 use crate::{balancer, connection, http_routes, proxy_protocol};
 use api_types::traffic::ServiceTraffic;
 use base::sync::lock;
@@ -197,6 +198,7 @@ pub struct Proxy {
     callers: Addresses,
     problems: Problems,
     services: Services,
+    pub(crate) idle_upstreams: IdleUpstreams,
     /// Cancelled when no more tables follow.
     pub(crate) draining: CancellationToken,
     /// Whether the stage is [`Stage::Closing`]. Waiting for it does not wake with each table.
@@ -231,6 +233,7 @@ impl Proxy {
             limits,
             problems: Arc::default(),
             services: Arc::default(),
+            idle_upstreams: IdleUpstreams::default(),
             draining: CancellationToken::new(),
             is_closing: watch::Sender::default(),
             connections: watch::Sender::default(),
