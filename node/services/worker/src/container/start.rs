@@ -72,7 +72,7 @@ impl ContainerExecutor {
         }
     }
 
-    /// The command that runs the container of an attempt in the foreground.
+    /// The command that runs the container of an attempt.
     fn run(&self, assignment: &Assignment, key: Key) -> Command {
         let (dir, bundle) = (self.process.task_dir(key.task), self.bundle(key.task));
         let id = self.id(key);
@@ -82,7 +82,7 @@ impl ContainerExecutor {
         let mut run = vec!["--log", &log, "run", "--bundle", &at, "--pid-file", &pid];
         if assignment.spec.container.tty {
             run.extend(shim::TERMINAL_ARGUMENTS);
-        } else if self.keeps_cgroup(assignment) {
+        } else if self.is_detached() {
             run.push("--detach");
         }
         run.push(&id);
@@ -105,11 +105,10 @@ impl ContainerExecutor {
         }
     }
 
-    /// A runtime in the foreground deletes the cgroup, which has the evidence of a kill for memory.
-    fn keeps_cgroup(&self, assignment: &Assignment) -> bool {
-        self.shim.is_some()
-            && self.runtime.is_root()
-            && assignment.spec.resources.limits.memory_bytes > 0
+    /// Whether the runtime exits after the start, and leaves the container to the shim. In the
+    /// foreground it costs memory, and deletes the cgroup, which has the evidence of an OOM kill.
+    fn is_detached(&self) -> bool {
+        self.shim.is_some() && self.runtime.is_root()
     }
 
     fn shim_options(&self, assignment: &Assignment) -> shim::Options {
@@ -125,7 +124,7 @@ impl ContainerExecutor {
             logs: Some((self.process.task_dir(assignment.task), limits)),
             stdin_open: container.stdin_open,
             pid_file: self
-                .keeps_cgroup(assignment)
+                .is_detached()
                 .then(|| self.bundle(assignment.task).join(shim::PID_FILE)),
             terminal_dir: container.tty.then(|| self.bundle(assignment.task)),
         }
