@@ -108,23 +108,18 @@ impl Bridge {
     }
 
     pub(super) async fn serve_tunnel(&self, stream: Stream, from: &str) -> io::Result<()> {
-        let proxy = self.running_proxy()?;
-        proxy.links.accepted(from);
-        let tunnel::Incoming {
-            mut stream,
-            request,
-            worker,
-        } = timeout(OPEN_MAX, Box::pin(proxy.tunnels().accept(stream)))
+        let process = lock(&self.proxy).clone().filter(|proxy| !proxy.has_ended());
+        let process = process.ok_or(ErrorKind::ConnectionRefused)?;
+        process.proxy.links.accepted(from);
+        let accepting = Box::pin(tunnel::Incoming::accept(&process.proxy, stream, from));
+        let incoming = timeout(OPEN_MAX, accepting)
             .await
             .map_err(io::Error::other)??;
-        if worker.is_some_and(|worker| !proxy.table().peers.contains_key(&worker)) {
-            return Err(ErrorKind::PermissionDenied.into());
-        }
-        let container = self.dial(request.port, |_, task| task == request.task);
-        tunnel::respond(&mut stream, container.is_ok()).await?;
-        self.recorder.sometimes("a tunnel reached a container");
-        let stream = proxy.links.watch_caller(stream, from, worker);
-        tunnel::forward(stream, container?).await
+        let connect = |request: tunnel::Request| {
+            self.recorder.sometimes("a tunnel reached a container");
+            std::future::ready(self.dial(request.port, |_, task| task == request.task))
+        };
+        incoming.serve(connect, || process.ended()).await
     }
 
     pub(super) fn running_proxy(&self) -> io::Result<Proxy> {

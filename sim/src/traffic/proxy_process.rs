@@ -74,6 +74,11 @@ impl ProxyProcess {
         *self.has_ended.borrow()
     }
 
+    pub(super) async fn ended(&self) {
+        let mut has_ended = self.has_ended.subscribe();
+        has_ended.wait_for(|has_ended| *has_ended).await.ok();
+    }
+
     fn configure(&self, mut table: Arc<Table>) {
         match table.worker {
             // A proxy from an earlier run of the worker knows more than this table.

@@ -48,6 +48,7 @@ pub mod breaker;
 mod builtin;
 pub mod callers;
 mod connection;
+mod copy;
 pub mod gate;
 mod http2_routes;
 mod http_headers;

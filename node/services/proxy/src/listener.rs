@@ -33,8 +33,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 /// Pause before the next attempt to listen on a port that another program uses.
 const LISTEN_PAUSE: Duration = Duration::from_millis(1_000);
 
-/// Maximum number of connections, however many file descriptors there are. Each one needs 32 KiB
-/// for buffers.
+/// Maximum number of connections, however many file descriptors there are. Each one needs 16 KiB
+/// for buffers, and up to 128 KiB for bulk data.
 const CONNECTIONS_MAX: usize = 16_384;
 
 /// [`Limits::idle_max`] between services: pools keep connections to databases for hours.
@@ -222,7 +222,7 @@ impl Proxy {
             manager_probes: Arc::default(),
             net: env.net.clone(),
             listeners: env.net.clone(),
-            tunnels: Tunnels::new(env.clock.clone()),
+            tunnels: Tunnels::new(env.clock.clone(), tasks),
             tasks: tasks.clone(),
             table,
             host,
@@ -378,6 +378,7 @@ impl Proxy {
             let shared = services.entry(*id).or_default();
             shared.update(service, self.clock.now());
         }
+        self.tunnels.trust.follow(table);
         self.table.send_replace(Arc::clone(table));
         let is_closing = table.stage == Stage::Closing;
         self.is_closing
