@@ -33,6 +33,10 @@ pub enum TrafficBug {
     OneNetwork,
     /// The proxy knows no worker's port, so it can neither probe a caller nor find a relay.
     NoWorkerAddresses,
+    /// The table keeps removed workers.
+    KeptPeer,
+    /// The proxy goes on trusting a CA that was dropped.
+    KeptAuthority,
     /// Idle connections are closed at once.
     ShortIdle,
     /// Published ports lead to the target of the route.
@@ -60,6 +64,9 @@ impl TrafficBug {
     pub(super) fn falsify(self, table: &mut Table, before: &Table) {
         if self == TrafficBug::KeptCertificate {
             table.certificates.extend(before.certificates.clone());
+        }
+        if self == TrafficBug::KeptPeer {
+            table.peers.extend(before.peers.clone());
         }
         if self == TrafficBug::NoWorkerAddresses {
             table.worker_addresses.clear();
