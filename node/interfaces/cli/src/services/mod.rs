@@ -48,9 +48,6 @@ use worker_protocol::report::exit_reason;
 
 /// Poll interval of `--wait`.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long new tasks must run by default before `--wait` succeeds. It is shorter than the default
-/// monitor time, because no old task is stopped on this evidence.
-const STARTUP_WATCH: Duration = Duration::from_secs(2);
 
 /// A service that a command has changed. `--wait` waits until the change has taken effect.
 struct Written {
@@ -406,7 +403,8 @@ pub(crate) fn one_or_all(mut answers: Vec<Value>) -> Value {
 }
 
 /// Waits until `name` has converged to `version`, and prints each change of its progress on
-/// standard error.
+/// standard error. No rollout has watched the tasks of a new service, so they must also run for its
+/// monitor time.
 pub(crate) async fn wait_until_converged(
     name: &str,
     version: u64,
@@ -424,9 +422,13 @@ pub(crate) async fn wait_until_converged(
             context.err(&format!("{line}\n"));
             last_printed = line;
         }
+        let monitor_ms = match now.rollout.phase {
+            Phase::None if now.completed_tasks < now.desired_tasks => now.spec.update.monitor_ms,
+            _ => 0,
+        };
         if now.converged {
             let since = *converged_since.get_or_insert(remote.clock.now());
-            if remote.clock.now() >= since.plus(watch_time(&now)) {
+            if remote.clock.now() >= since.plus(Duration::from_millis(monitor_ms)) {
                 check_rolled_back(&now, version)?;
                 check_job(&now, remote).await?;
                 reasons::check_ports(&now, remote, context).await?;
@@ -452,21 +454,6 @@ pub(crate) async fn wait_until_converged(
             return Err(Error::local(message, hint));
         }
         remote.clock.sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// How long a service must stay converged. No rollout has watched the tasks of a new service, and
-/// even one that crashes at once runs for a moment.
-fn watch_time(service: &ServiceInfo) -> Duration {
-    let monitor_ms = service.spec.update.monitor_ms;
-    if service.rollout.phase != Phase::None || service.completed_tasks >= service.desired_tasks {
-        Duration::ZERO
-    } else if monitor_ms == service::spec::Update::default().monitor_ms
-        && service.crash_loop.is_none()
-    {
-        STARTUP_WATCH
-    } else {
-        Duration::from_millis(monitor_ms)
     }
 }
 

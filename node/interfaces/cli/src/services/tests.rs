@@ -232,17 +232,6 @@ async fn wait_prints_progress_and_fails_if_not_converged() {
     assert!(slow.err.contains("has not converged"), "{}", slow.err);
 }
 
-#[test]
-fn wait_watches_new_tasks_briefly_unless_they_crash_or_have_their_own_monitor_time() {
-    let seconds = |info| super::watch_time(&serde_json::from_value(info).unwrap()).as_secs();
-    let new = web(1, 2, "none");
-    let (mut crashing, mut careful) = (new.clone(), new.clone());
-    crashing["crash_loop"] = json!("it keeps crashing");
-    careful["spec"]["update"]["monitor_ms"] = json!(30_000);
-    let all = [new, crashing, careful, web(2, 2, "completed")];
-    assert_eq!(all.map(seconds), [2, 5, 30, 0]);
-}
-
 #[tokio::test]
 async fn wait_says_once_why_tasks_do_not_run() {
     let polls = AtomicUsize::new(0);
