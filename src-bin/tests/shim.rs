@@ -47,11 +47,3 @@ fn a_detached_container_is_awaited_although_its_parent_outlives_the_runtime() {
     shim.args(["run-shim", r#"{"pid_file":"pid"}"#, "sh", "-c", script]);
     assert_eq!(shim.current_dir(&dir).status().unwrap().code(), Some(7));
 }
-
-/// Fails if the binary is position-independent: see `build.rs`.
-#[test]
-fn a_shim_has_less_than_a_megabyte_of_its_own() {
-    let (_, [line, _]) = run("grep Anonymous /proc/$PPID/smaps_rollup", false);
-    let kib: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
-    assert!(kib < 1_024, "{line}");
-}

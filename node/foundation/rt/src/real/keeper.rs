@@ -11,8 +11,8 @@
 //! first waits for the other processes in the task's process group. When the watchdog of a tied
 //! task has ended, the keeper kills the task.
 //!
-//! If a keeper itself is killed, descendants of an untied task that do not carry the marker any
-//! more survive.
+//! A keeper costs a few megabytes. If a keeper itself is killed, descendants of an untied task that
+//! do not carry the marker any more survive.
 #![expect(
     clippy::disallowed_methods,
     reason = "a part of the production implementation, which uses the operating system directly"
