@@ -13,7 +13,7 @@ use crate::network::Attachment;
 use crate::task::types::{ExecutorError, ProcessHandle};
 use base::sync::lock;
 use rt::processes;
-use rt::processes::{Command, ExitInfo, ProcessId};
+use rt::processes::{Command, ExitInfo, KillWith, ProcessId};
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
@@ -127,6 +127,7 @@ impl ContainerExecutor {
                 .is_detached()
                 .then(|| self.bundle(assignment.task).join(shim::PID_FILE)),
             terminal_dir: container.tty.then(|| self.bundle(assignment.task)),
+            exit_file: None,
         }
     }
 
@@ -175,7 +176,12 @@ impl ContainerExecutor {
             Ok(command)
         });
         let mut command = command.await?;
-        self.add_shim(&mut command, &self.shim_options(&assignment));
+        let mut options = self.shim_options(&assignment);
+        if self.is_detached() && command.kill_with == KillWith::None {
+            // The command would get a keeper for this file, which costs as much as the shim.
+            options.exit_file = command.exit_file.take();
+        }
+        self.add_shim(&mut command, &options);
 
         self.process.put_secrets(key.task, secrets, owner).await?;
         if self.runtime.is_root() && owner.is_none() && !assignment.spec.secrets.is_empty() {
