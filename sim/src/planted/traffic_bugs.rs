@@ -80,6 +80,15 @@ pub(super) static TRAFFIC_BUGS: &[Bug] = &[
         crash_mode: None,
     },
     Bug {
+        name: "forwarded-not-reset",
+        description: "connections that the kernel forwards outlive their container",
+        injected_how: "proxy: its table keeps the attempts that have ended",
+        injection: Injection::Traffic(TrafficBug::KeptAttempts),
+        scenarios: &["machines"],
+        checkers: &[Checker::Connections],
+        crash_mode: None,
+    },
+    Bug {
         name: "lost-caller-kept",
         description: "a container keeps the connections of a lost machine",
         injected_how: "proxy: its table lacks the addresses of workers",

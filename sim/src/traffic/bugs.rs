@@ -37,6 +37,8 @@ pub enum TrafficBug {
     KeptPeer,
     /// The proxy goes on trusting a CA that was dropped.
     KeptAuthority,
+    /// The table keeps the attempts of containers that have ended.
+    KeptAttempts,
     /// Idle connections are closed at once.
     ShortIdle,
     /// Published ports lead to the target of the route.
@@ -70,6 +72,9 @@ impl TrafficBug {
         }
         if self == TrafficBug::NoWorkerAddresses {
             table.worker_addresses.clear();
+        }
+        if self == TrafficBug::KeptAttempts {
+            table.attempts.extend(before.attempts.clone());
         }
         if self == TrafficBug::SharedBuiltins {
             share_builtins(table);

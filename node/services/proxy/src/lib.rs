@@ -29,6 +29,8 @@
 //!
 //! `upstream` shares idle HTTP/1 connections between clients.
 //!
+//! [`forwarding`] decides which names bypass the proxy.
+//!
 //! `balancer` and [`proxy_protocol`] serve an external load balancer.
 //!
 //! `measured` follows each call for [`outcomes`]: whether the policy of its service lets it in, its
@@ -49,6 +51,7 @@ mod builtin;
 pub mod callers;
 mod connection;
 mod copy;
+pub mod forwarding;
 pub mod gate;
 mod http2_routes;
 mod http_headers;

@@ -23,7 +23,7 @@ use rt::{Clock, Env, Instant, Net, Stream, TaskGroup};
 use service::names::RoutingCheck;
 use service::spec::Timeouts;
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -345,6 +345,20 @@ impl Proxy {
             this.forward_named(service, named, client).await;
             drop((place, count));
         });
+    }
+
+    /// Counts a connection that the kernel has forwarded, and that its container has accepted.
+    pub fn count_forwarded(&self, from: Ipv4Addr, to: Ipv4Addr) {
+        let table = self.table();
+        let Some(shared) = table.caller(to.into()).and_then(|id| self.service(id)) else {
+            return;
+        };
+        let caller = table.caller(from.into());
+        shared.callers().begin(caller);
+        shared.callers().end(caller, false, self.clock.now());
+        if let Some(attempt) = table.attempts.get(&to) {
+            shared.pool().connected(attempt.task, Duration::ZERO);
+        }
     }
 
     pub(crate) fn service(&self, id: ServiceId) -> Option<Arc<Shared>> {
