@@ -448,12 +448,13 @@ impl Proxy {
 
     /// Starts to serve a connection, unless its client has too many.
     fn accept(&self, frontend: Frontend, port: u16, mut accepted: Accepted) {
-        let (this, table) = (self.clone(), self.table());
+        let table = self.table();
         // Not from the header: a client of a load balancer may have the address of a container.
         let caller = table.caller_at(&accepted.peer);
         if !frontend.is_public() || !balancer::sends_header(&table, &accepted.peer, port) {
             return self.spawn_handler(frontend, caller, accepted);
         }
+        let this = self.clone();
         self.tasks.spawn_unfinished(async move {
             let reading = proxy_protocol::read(&mut accepted.stream);
             let Ok(Ok(client)) = this.clock.timeout(balancer::HEADER_TIMEOUT, reading).await else {
@@ -481,7 +482,7 @@ impl Proxy {
             return self.log_rejected(&accepted.peer, why);
         }
         let open = frontend.is_public().then(|| self.connections.subscribe());
-        let handling = self.clone().handle(frontend, caller, accepted);
+        let handling = Box::pin(self.clone().handle(frontend, caller, accepted));
         self.tasks.spawn_unfinished(async move {
             handling.await;
             drop((count, open));
