@@ -83,9 +83,11 @@ SUBJECTS = {
         Row("List from the store, s", "Kubernetes: list * from the store, s"),
         Row("Ready after a restart, s", "Kubernetes: ready after a restart, s"),
     ], "", ETCD_QUICK),
-    "streams": Subject("Beside JetStream", "JetStream", "streams --only seaworthy,jetstream,jetstream_synced", [
+    "streams": Subject("Beside JetStream", "JetStream",
+                       "streams --only seaworthy,jetstream,jetstream_synced,seaworthy_tls,jetstream_tls", [
         Row("Single records/s", "one by one: records/s", "≥ 1", KAFKA_REQUESTS),
         Row("The same if JetStream syncs", "one by one: records/s", peer="JetStream with syncs"),
+        Row("Single records/s, TLS and authentication", "TLS, one by one: records/s", "≥ 1", KAFKA_REQUESTS),
         Row("Records/s in batches of 1,000", "in batches: records/s"),
     ], "--rounds 3"),
     "consumers": Subject("500 idle consumers, beside none", "No consumers", "consumers", [
