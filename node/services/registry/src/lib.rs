@@ -172,9 +172,7 @@ impl Registries {
     fn find(&self, image: &str, hosts: &Hosts) -> Result<ImageClient, Error> {
         let reference = reference::parse(image).ok_or_else(|| {
             let hint = "use host/name:tag or host/name@sha256:...";
-            Error::Refused(format!(
-                "{image:?} is not an image reference: {hint}"
-            ))
+            Error::Refused(format!("{image:?} is not an image reference: {hint}"))
         })?;
         let clients = self.clients()?;
         let registry = reference.resolve_registry();

@@ -261,7 +261,7 @@ impl ContainerExecutor {
                 }
                 Some(ended) => return Err(ended),
                 None if is_there => return Ok(()),
-                None => pause = (pause * 2).min(longest),
+                None => pause = (pause + pause / 8).min(longest),
             }
         }
     }
