@@ -49,8 +49,9 @@ def puts_and_gets(prefix, **limit):
 SUBJECTS = {
     "docker": Subject("One machine, beside Docker Compose", "Docker", "containers docker", [
         *(Row(load, aim="≥ 0.95") for load in [*DATABASE_LOADS, RECONNECTING]),
-        Row("Ten containers run, s", aim="≤ 0.5"),
-        Row("`apply --wait` or `up -d` returns, s", "The command returns, s"),
+        Row("Ten containers respond, s", aim="≤ 0.5"),
+        Row("The same as a `depends_on` chain, s", "A chain of ten responds, s"),
+        Row("`apply --wait` (watches 5 s for crashes) or `up -d` returns, s", "The command returns, s"),
         Row("Memory with 30 containers, MiB", aim="≤ 0.5"),
     ]),
     "tunnels": Subject("Across machines, beside two HAProxy", "HAProxy", "containers tunnels", [
