@@ -1,4 +1,4 @@
-//! Managers allocate with mimalloc, which is faster. All other processes keep the system's
+//! Managers and proxies allocate with mimalloc, which is faster. Other processes keep the system's
 //! allocator, which is smaller: a machine has one for each container and each replicated volume.
 
 use pprof_alloc::{ALLOCATOR_ENV, PprofAlloc};
