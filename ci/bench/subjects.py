@@ -28,8 +28,8 @@ class Subject(NamedTuple):
     quick_flags: str = "--quick"
 
 
-HTTP2 = "with 1,000 writers, 48 % of all CPU time is HTTP/2 and gRPC, partly in the load generator"
-OLD_PAGES = "values and versions are looked up on disk, while etcd's index is in memory (not profiled)"
+PUTS_AND_GETS = "the kernel takes 18 to 30 %, mostly to wake threads and for I/O; no function takes over 5 %"
+OLD_PAGES = "reading the LSM tree, with a seek per rewritten key, takes 70 to 90 %; etcd's index is in memory"
 KAFKA_REQUESTS = "41 % of the CPU time goes to handling each Kafka request on its own"
 ROUTE = "51 % of the CPU time is in the kernel, and 14 % in libc, mostly allocation"
 ROUTE_CONNECT = "`socket` and `connect` take 22 %, since clients share no connections to a task"
@@ -39,10 +39,10 @@ RECONNECTING = "Redis, a connection per request"
 ETCD_QUICK = "--seconds 0.5 --scale 0.05"
 
 
-def puts_and_gets(prefix, **limit):
+def puts_and_gets(prefix):
     loads = [(op, clients, f"{prefix}{op}, {clients} clients") for op in ("put", "get") for clients in ("64", "1,000")]
     rates = [Row(f"{op.title()}s/s, {clients} clients", f"{what}: calls a second") for op, clients, what in loads]
-    return rates + [Row(f"CPU µs per {op}, {clients} clients", f"{what}: * time, µs", "≤ 0.33", **limit)
+    return rates + [Row(f"CPU µs per {op}, {clients} clients", f"{what}: * time, µs", "≤ 0.33", PUTS_AND_GETS)
                     for op, clients, what in loads]
 
 
@@ -64,12 +64,12 @@ SUBJECTS = {
     ]),
     "etcd": Subject("Beside etcd", "etcd", "etcd load floor ranges batches failover", [
         Row("Puts/s, 1 client", "put, 1 client: calls a second"),
-        *puts_and_gets("", limit=HTTP2),
+        *puts_and_gets(""),
         *(Row(f"The same per {op}, beside the floor", f"{op}, 1,000 clients: * time, µs", peer="floor")
           for op in ("put", "get")),
         Row("p99 of puts, 1,000 clients, ms", "put, 1,000 clients: p99, ms"),
         Row("Batched puts/s", "transactions of 100 puts, three nodes: *", "≥ 2",
-            "one thread applies all writes (not profiled)"),
+            "applying takes 60 %: each replica writes three records per put"),
         Row("CPU ms per old page, cold keys", "page * to other keys: *", "≤ 1", OLD_PAGES),
         Row("CPU ms per old page, 50 rewrites", "page * to its range: *", "≤ 2", OLD_PAGES),
         Row("First count of 100,000 keys, ms", "the very first count *"),
@@ -80,7 +80,7 @@ SUBJECTS = {
     "etcd-tls": Subject("Beside etcd, with TLS and authentication", "etcd", "etcd tls", puts_and_gets("TLS, "),
                         "--seconds 1 --rounds 3", ETCD_QUICK),
     "kubernetes": Subject("kube-apiserver, beside etcd", "etcd", "etcd kubernetes", [
-        Row("Creates/s", "Kubernetes: creates a second", "≥ 1.2"),
+        Row("Creates/s", "Kubernetes: creates a second", "≥ 1.2", "kube-apiserver and its client take 60 % of the CPU time"),
         Row("List from the store, s", "Kubernetes: list * from the store, s"),
         Row("Ready after a restart, s", "Kubernetes: ready after a restart, s"),
     ], "", ETCD_QUICK),
