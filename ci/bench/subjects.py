@@ -33,6 +33,7 @@ OLD_PAGES = "reading the LSM tree, with a seek per rewritten key, takes 70 to 90
 KAFKA_REQUESTS = "41 % of the CPU time goes to handling each Kafka request on its own"
 ROUTE = "51 % of the CPU time is in the kernel, and 14 % in libc, mostly allocation"
 ROUTE_CONNECT = "`socket` and `connect` take 22 %, since clients share no connections to a task"
+SHIMS = "about 90 % of a shim is its own copy of the binary's constants, which are relocated for ASLR"
 
 DATABASE_LOADS = ["Redis, 1 client", "Redis, 50 clients", "Redis, 100 kB values", "pgbench, 8 clients"]
 RECONNECTING = "Redis, a connection per request"
@@ -52,7 +53,7 @@ SUBJECTS = {
         Row("Ten containers respond, s", aim="≤ 0.5"),
         Row("The same as a `depends_on` chain, s", "A chain of ten responds, s"),
         Row("`apply --wait` (watches 5 s for crashes) or `up -d` returns, s", "The command returns, s"),
-        Row("Memory with 30 containers, MiB", aim="≤ 0.5"),
+        Row("Memory with 30 containers, MiB", aim="≤ 0.5", limit=SHIMS),
     ]),
     "tunnels": Subject("Across machines, beside two HAProxy", "HAProxy", "containers tunnels", [
         *(Row(load, aim="≥ 1") for load in DATABASE_LOADS),
