@@ -8,7 +8,7 @@ use crate::peer::{Repair, Request, Response, malformed};
 use crate::{Error, Machine};
 
 impl Machine {
-    /// Verifies the next extent, and returns the bytes read; none at the end of a round.
+    /// Verifies the next extent, and returns the bytes verified; none at the end of a round.
     pub fn scrub(&mut self) -> Result<Option<u64>, Error> {
         if !self.is_exact() {
             return Ok(None);
@@ -27,7 +27,10 @@ impl Machine {
         let used = volume.page(number)?.used();
         volume.verify(number, &used);
         self.publish();
-        Ok(Some(bytes_of(used.len() as u64 + 1)))
+        // Without its checksums, even a sparse extent looks full. Counting that would slow the
+        // scrub down on a disk that has just shown corruption.
+        let verified = used.iter().filter(|block| block.sum != UNKNOWN).count();
+        Ok(Some(bytes_of(verified as u64 + 1)))
     }
 
     pub fn corrupt_extents(&mut self) -> Result<Vec<u32>, Error> {

@@ -65,6 +65,15 @@ fn corrupt_checksums_of_intact_blocks_need_no_peer() {
 }
 
 #[test]
+fn lost_checksums_do_not_slow_the_scrub_down() {
+    let mut node = Node::with(&three_blocks());
+    lose_checksums(&node);
+    node.overwrite("image", 0, 9);
+    assert_eq!(node.machine.scrub().unwrap(), Some(bytes_of(1)));
+    assert!(node.status().corrupt_blocks > 0);
+}
+
+#[test]
 fn a_write_that_is_lost_with_its_checksum_is_repaired_only_by_a_peer_that_has_it() {
     let mut log = three_blocks();
     let (mut node, mut peer) = (Node::with(&log), Node::with(&log));
