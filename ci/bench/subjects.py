@@ -79,7 +79,7 @@ SUBJECTS = {
         Row("Leader killed to next write, ms", "`kill -9` *"),
     ], "--seconds 2 --rounds 3", ETCD_QUICK),
     "etcd-tls": Subject("Beside etcd, with TLS and authentication", "etcd", "etcd tls", puts_and_gets("TLS, "),
-                        "--seconds 1 --rounds 3", ETCD_QUICK),
+                        "--seconds 2 --rounds 3", ETCD_QUICK),
     "kubernetes": Subject("kube-apiserver, beside etcd", "etcd", "etcd kubernetes", [
         Row("Creates/s", "Kubernetes: creates a second", "≥ 1.2", "kube-apiserver and its client take 60 % of the CPU time"),
         Row("List from the store, s", "Kubernetes: list * from the store, s"),
