@@ -32,7 +32,7 @@ PUTS_AND_GETS = "the kernel takes 18 to 30 %, mostly to wake threads and for I/O
 OLD_PAGES = "reading the LSM tree, with a seek per rewritten key, takes 70 to 90 %; etcd's index is in memory"
 KAFKA_REQUESTS = "41 % of the CPU time goes to handling each Kafka request on its own"
 ROUTE = "51 % of the CPU time is in the kernel, and 14 % in libc, mostly allocation"
-ROUTE_CONNECT = "`socket` and `connect` take 22 %, since clients share no connections to a task"
+ROUTE_CONNECT = "`socket` and `connect` take 22 % (measured before clients shared connections)"
 SHIMS = "about 90 % of a shim is its own copy of the binary's constants, which are relocated for ASLR"
 
 DATABASE_LOADS = ["Redis, 1 client", "Redis, 50 clients", "Redis, 100 kB values", "pgbench, 8 clients"]
