@@ -92,7 +92,7 @@ def test_the_kernel_forwards_a_name_while_its_task_runs(new_cluster, br_netfilte
     until("the proxy takes over", lambda: not is_forwarded(*stack.connect()))
     m1.kill("run-proxy")
     m1.cli("service update s-db --connections-max 0")
-    until("the kernel takes over", lambda: is_forwarded(*stack.connect()), ignore=OSError)
+    until("the kernel takes over", lambda: is_forwarded(*stack.connect()), ignore=[OSError])
     assert is_forwarded(*pooled)
 
     # The task dies, and a client connects before the worker notices.
