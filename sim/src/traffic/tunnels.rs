@@ -150,7 +150,7 @@ impl Run<'_> {
             let mut next = self.connect().await?;
             let bytes = payload(rng.random::<u32>().into(), STALLED_BYTES);
             match rng.random_range(0..8) {
-                // For the caller's proxy this connection is over, but the container has yet to read.
+                // For the caller's proxy this connection is over, but the task has yet to read.
                 0 => {
                     next.container.write_u8(0).await?;
                     next.container.shutdown().await?;
@@ -206,7 +206,7 @@ impl Run<'_> {
             }
             Fault::PowerLoss => {
                 self.cut_power().await;
-                // With as many open connections as the other one, the dead worker has the next turn.
+                // With as many open connections as the other one, the dead worker is next.
                 let first = self.connect_to("db", CONNECT_MAX).await?;
                 self.connect_to("db", FAILOVER_MAX)
                     .await?

@@ -38,7 +38,7 @@ pub fn target(table: &Table, name: &str) -> Option<Ipv4Addr> {
     }
     let address: Ipv4Addr = backend.host.parse().ok()?;
     let attempt = table.attempts.get(&address)?;
-    // The packet filter enforces the networks of the container, but a name has those of its service.
+    // The packet filter enforces the container's networks, but a name has those of its service.
     (attempt.task == *task && attempt.networks == service.networks).then_some(address)
 }
 
