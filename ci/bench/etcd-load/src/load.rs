@@ -185,8 +185,7 @@ async fn drive(mut client: Client, number: u64, shared: Arc<Shared>) {
         let result = client.call(random.next() % keys).await;
         let end = Instant::now();
         let failed = result.is_err();
-        // Also if it began in the warmup: otherwise a slower server would lose more of its window.
-        if end >= window.measure_from {
+        if start >= window.measure_from {
             let mut tally = shared
                 .tally
                 .lock()

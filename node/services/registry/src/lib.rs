@@ -5,12 +5,10 @@
 //! loopback addresses are accessed without TLS, as container engines do. The node verifies the
 //! responses, not this crate.
 //!
-//! Reading order: this file, the clients; [`credentials`], their credentials; `hosts`, mirrors;
-//! `reference`, names of images.
+//! Reading order: this file, the clients; [`credentials`], their credentials; `hosts`, mirrors.
 
 mod credentials;
 mod hosts;
-mod reference;
 
 use crate::credentials::Credentials;
 use crate::hosts::{Hosts, SYSTEM_FILE};
@@ -170,9 +168,12 @@ impl Registries {
 
     /// Selects client and credentials for `image`.
     fn find(&self, image: &str, hosts: &Hosts) -> Result<ImageClient, Error> {
-        let reference = reference::parse(image).ok_or_else(|| {
+        let parsed = image.parse::<Reference>();
+        let reference = parsed.map_err(|error| {
             let hint = "use host/name:tag or host/name@sha256:...";
-            Error::Refused(format!("{image:?} is not an image reference: {hint}"))
+            Error::Refused(format!(
+                "{image:?} is not an image reference: {error}; {hint}"
+            ))
         })?;
         let clients = self.clients()?;
         let registry = reference.resolve_registry();

@@ -297,13 +297,10 @@ impl Broker for ClusterBroker {
         &self,
         place: &TopicPartition,
         id: TopicId,
-        batches: Vec<ValidBatch>,
-    ) -> BoxFuture<'static, ProduceResults> {
-        let count = batches.len();
-        match self.appender.append(place, id, batches) {
-            Ok(appending) => Box::pin(appending),
-            Err(code) => Box::pin(std::future::ready(vec![Err(code); count])),
-        }
+        batch: ValidBatch,
+    ) -> Pending<'static, Produced> {
+        let appending = self.appender.append(place, id, batch);
+        Box::pin(async move { appending?.await })
     }
 
     fn read<'a>(

@@ -191,11 +191,8 @@ impl Broker for FakeBroker {
         &self,
         place: &TopicPartition,
         _: TopicId,
-        batches: Vec<ValidBatch>,
-    ) -> BoxFuture<'static, Vec<Result<Produced, ErrorCode>>> {
-        let [batch] = &batches[..] else {
-            panic!("an HTTP request is one batch");
-        };
+        batch: ValidBatch,
+    ) -> BoxFuture<'static, Result<Produced, ErrorCode>> {
         let mut batch = batch.bytes.to_vec();
         let produced = self.with(place, |batches| {
             let base_offset = end(batches);
@@ -208,7 +205,7 @@ impl Broker for FakeBroker {
             }
         });
         self.written.send_replace(());
-        Box::pin(ready(vec![produced]))
+        Box::pin(ready(produced))
     }
 
     fn read<'a>(

@@ -25,8 +25,6 @@ use tokio::sync::watch;
 
 pub(crate) const TOPIC: &str = "a";
 pub(crate) const PARTITIONS: usize = 100;
-/// A partition that acknowledges nothing.
-pub(crate) const WITHOUT_QUORUM: i32 = 99;
 /// The least that a read returns. Partitions have no end.
 pub(crate) const BATCH_BYTES: usize = 100;
 
@@ -137,23 +135,19 @@ impl Broker for OneTopic {
 
     fn produce(
         &self,
-        place: &TopicPartition,
+        _: &TopicPartition,
         _: TopicId,
-        batches: Vec<ValidBatch>,
-    ) -> BoxFuture<'static, ProduceResults> {
-        if place.partition == WITHOUT_QUORUM {
-            return Box::pin(std::future::pending());
-        }
-        let first = self.proposed.fetch_add(batches.len(), Ordering::Relaxed);
+        _: ValidBatch,
+    ) -> BoxFuture<'static, Result<Produced, ErrorCode>> {
+        let base_offset = self.proposed.fetch_add(1, Ordering::Relaxed) as i64;
         let mut is_synced = self.is_synced.subscribe();
         Box::pin(async move {
             is_synced.wait_for(|is_synced| *is_synced).await.unwrap();
-            let produced = (first..first + batches.len()).map(|offset| Produced {
-                base_offset: offset as i64,
+            Ok(Produced {
+                base_offset,
                 append_time_ms: -1,
                 start: 0,
-            });
-            produced.map(Ok).collect()
+            })
         })
     }
 
