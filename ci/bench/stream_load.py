@@ -3,11 +3,17 @@
 Requests are encoded once, and answers are counted and checked in bulk, so a record costs the generator almost nothing.
 """
 
+import base64
+import hashlib
+import hmac
 import json
+import secrets
 import socket
+import ssl
 import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple
 
 VALUE = b"x" * 256
 # Time between two portions of a paced load on one connection.
@@ -18,11 +24,22 @@ class Refused(Exception):
     """A server has refused a record, or has closed the connection."""
 
 
+class Login(NamedTuple):
+    """For a connection with TLS and authentication. `ca` is in PEM format."""
+
+    ca: str
+    user: str
+    password: str
+
+
 class Connection:
     def __init__(self, port):
         self.socket = socket.create_connection(("127.0.0.1", port), 30)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.rest = b""
+
+    def start_tls(self, login):
+        self.socket = ssl.create_default_context(cadata=login.ca).wrap_socket(self.socket, server_hostname="127.0.0.1")
 
     def receive(self):
         data = self.socket.recv(1 << 16)
@@ -36,8 +53,11 @@ class Kafka(Connection):
 
     ANSWER_BYTES, ERROR_AT = 45, 23
 
-    def __init__(self, port, partition, batch_len):
+    def __init__(self, port, partition, batch_len, login=None):
         super().__init__(port)
+        if login:
+            self.start_tls(login)
+            self.authenticate(login)
         bodies = (b"\0\0" + varint(at) + b"\x01" + varint(len(VALUE)) + VALUE + b"\0" for at in range(batch_len))
         now = int(time.time() * 1000)
         checked = struct.pack(">hiqqqhii", 0, batch_len - 1, now, now, -1, -1, -1, batch_len)
@@ -45,6 +65,24 @@ class Kafka(Connection):
         batch = struct.pack(">qiibI", 0, len(checked) + 9, -1, 2, crc32c(checked)) + checked
         head = struct.pack(">hhihhhiihciii", 0, 3, 0, -1, -1, -1, 30_000, 1, 1, b"t", 1, partition, len(batch))
         self.batch, self.batch_len = struct.pack(">i", len(head + batch)) + head + batch, batch_len
+
+    def authenticate(self, login):
+        """SCRAM-SHA-256. After version 0 of `SaslHandshake`, its messages have no Kafka header."""
+        self.exchange(struct.pack(">hhihh13s", 17, 0, 0, -1, 13, b"SCRAM-SHA-256"))
+        first = f"n={login.user},r={secrets.token_hex(16)}"
+        challenge = self.exchange(f"n,,{first}".encode()).decode()
+        fields = dict(field.split("=", 1) for field in challenge.split(","))
+        salted = hashlib.pbkdf2_hmac("sha256", login.password.encode(), base64.b64decode(fields["s"]), int(fields["i"]))
+        key, final = hmac.digest(salted, b"Client Key", "sha256"), f"c=biws,r={fields['r']}"
+        signature = hmac.digest(hashlib.sha256(key).digest(), f"{first},{challenge},{final}".encode(), "sha256")
+        self.exchange(f"{final},p=".encode() + base64.b64encode(bytes(a ^ b for a, b in zip(key, signature))))
+
+    def exchange(self, message):
+        self.socket.sendall(struct.pack(">i", len(message)) + message)
+        while len(self.rest) < 4 + int.from_bytes(self.rest[:4], "big"):
+            self.rest = self.receive()
+        response, self.rest = self.rest[4:], b""
+        return response
 
     def acknowledged(self):
         """Waits for answers. Returns the number of their records."""
@@ -59,10 +97,15 @@ class Kafka(Connection):
 class Nats(Connection):
     """Publishes to a stream. A batch is one write with many messages, as in the asynchronous calls of its clients."""
 
-    def __init__(self, port, stream, batch_len):
+    def __init__(self, port, stream, batch_len, login=None):
         super().__init__(port)
+        options = {"verbose": False}
+        if login:
+            self.lines()  # The server sends INFO before the handshake.
+            self.start_tls(login)
+            options |= {"user": login.user, "pass": login.password}
         self.inbox = b"r%d" % self.socket.getsockname()[1]
-        self.socket.sendall(b'CONNECT {"verbose":false}\r\nSUB %s 1\r\n' % self.inbox)
+        self.socket.sendall(b"CONNECT %s\r\nSUB %s 1\r\n" % (json.dumps(options).encode(), self.inbox))
         self.batch, self.batch_len = self.message(f"t{stream}", VALUE) * batch_len, batch_len
 
     def message(self, subject, body):

@@ -28,30 +28,32 @@ class Subject(NamedTuple):
     quick_flags: str = "--quick"
 
 
-HTTP2 = "with 1,000 writers, 48 % of all CPU time is HTTP/2 and gRPC, partly in the load generator"
-OLD_PAGES = "values and versions are looked up on disk, while etcd's index is in memory (not profiled)"
+PUTS_AND_GETS = "the kernel takes 18 to 30 %, mostly to wake threads and for I/O; no function takes over 5 %"
+OLD_PAGES = "reading the LSM tree, with a seek per rewritten key, takes 70 to 90 %; etcd's index is in memory"
 KAFKA_REQUESTS = "41 % of the CPU time goes to handling each Kafka request on its own"
 ROUTE = "51 % of the CPU time is in the kernel, and 14 % in libc, mostly allocation"
-ROUTE_CONNECT = "`socket` and `connect` take 22 %, since clients share no connections to a task"
+ROUTE_CONNECT = "`socket` and `connect` take 22 % (measured before clients shared connections)"
+SHIMS = "about 90 % of a shim is its own copy of the binary's constants, which are relocated for ASLR"
 
 DATABASE_LOADS = ["Redis, 1 client", "Redis, 50 clients", "Redis, 100 kB values", "pgbench, 8 clients"]
 RECONNECTING = "Redis, a connection per request"
 ETCD_QUICK = "--seconds 0.5 --scale 0.05"
 
 
-def puts_and_gets(prefix, **limit):
+def puts_and_gets(prefix):
     loads = [(op, clients, f"{prefix}{op}, {clients} clients") for op in ("put", "get") for clients in ("64", "1,000")]
     rates = [Row(f"{op.title()}s/s, {clients} clients", f"{what}: calls a second") for op, clients, what in loads]
-    return rates + [Row(f"CPU µs per {op}, {clients} clients", f"{what}: * time, µs", "≤ 0.33", **limit)
+    return rates + [Row(f"CPU µs per {op}, {clients} clients", f"{what}: * time, µs", "≤ 0.33", PUTS_AND_GETS)
                     for op, clients, what in loads]
 
 
 SUBJECTS = {
     "docker": Subject("One machine, beside Docker Compose", "Docker", "containers docker", [
         *(Row(load, aim="≥ 0.95") for load in [*DATABASE_LOADS, RECONNECTING]),
-        Row("Ten containers run, s", aim="≤ 0.5"),
-        Row("`apply --wait` or `up -d` returns, s", "The command returns, s"),
-        Row("Memory with 30 containers, MiB", aim="≤ 0.5"),
+        Row("Ten containers respond, s", aim="≤ 0.5"),
+        Row("The same as a `depends_on` chain, s", "A chain of ten responds, s"),
+        Row("`apply --wait` (watches 5 s for crashes) or `up -d` returns, s", "The command returns, s"),
+        Row("Memory with 30 containers, MiB", aim="≤ 0.5", limit=SHIMS),
     ]),
     "tunnels": Subject("Across machines, beside two HAProxy", "HAProxy", "containers tunnels", [
         *(Row(load, aim="≥ 1") for load in DATABASE_LOADS),
@@ -61,12 +63,14 @@ SUBJECTS = {
         Row("CPU µs per request", "http: CPU time, µs", "≤ 1", ROUTE),
         Row("CPU µs without keep-alive", "http-new: CPU time, µs", "≤ 1", ROUTE_CONNECT),
     ]),
-    "etcd": Subject("Beside etcd", "etcd", "etcd load ranges batches failover", [
+    "etcd": Subject("Beside etcd", "etcd", "etcd load floor ranges batches failover", [
         Row("Puts/s, 1 client", "put, 1 client: calls a second"),
-        *puts_and_gets("", limit=HTTP2),
+        *puts_and_gets(""),
+        *(Row(f"The same per {op}, beside the floor", f"{op}, 1,000 clients: * time, µs", peer="floor")
+          for op in ("put", "get")),
         Row("p99 of puts, 1,000 clients, ms", "put, 1,000 clients: p99, ms"),
         Row("Batched puts/s", "transactions of 100 puts, three nodes: *", "≥ 2",
-            "one thread applies all writes (not profiled)"),
+            "applying takes 60 %: each replica writes three records per put"),
         Row("CPU ms per old page, cold keys", "page * to other keys: *", "≤ 1", OLD_PAGES),
         Row("CPU ms per old page, 50 rewrites", "page * to its range: *", "≤ 2", OLD_PAGES),
         Row("First count of 100,000 keys, ms", "the very first count *"),
@@ -75,15 +79,17 @@ SUBJECTS = {
         Row("Leader killed to next write, ms", "`kill -9` *"),
     ], "--seconds 2 --rounds 3", ETCD_QUICK),
     "etcd-tls": Subject("Beside etcd, with TLS and authentication", "etcd", "etcd tls", puts_and_gets("TLS, "),
-                        "--seconds 1 --rounds 3", ETCD_QUICK),
+                        "--seconds 2 --rounds 3", ETCD_QUICK),
     "kubernetes": Subject("kube-apiserver, beside etcd", "etcd", "etcd kubernetes", [
-        Row("Creates/s", "Kubernetes: creates a second", "≥ 1.2"),
+        Row("Creates/s", "Kubernetes: creates a second", "≥ 1.2", "kube-apiserver and its client take 60 % of the CPU time"),
         Row("List from the store, s", "Kubernetes: list * from the store, s"),
         Row("Ready after a restart, s", "Kubernetes: ready after a restart, s"),
     ], "", ETCD_QUICK),
-    "streams": Subject("Beside JetStream", "JetStream", "streams --only seaworthy,jetstream,jetstream_synced", [
+    "streams": Subject("Beside JetStream", "JetStream",
+                       "streams --only seaworthy,jetstream,jetstream_synced,seaworthy_tls,jetstream_tls", [
         Row("Single records/s", "one by one: records/s", "≥ 1", KAFKA_REQUESTS),
         Row("The same if JetStream syncs", "one by one: records/s", peer="JetStream with syncs"),
+        Row("Single records/s, TLS and authentication", "TLS, one by one: records/s", "≥ 1", KAFKA_REQUESTS),
         Row("Records/s in batches of 1,000", "in batches: records/s"),
     ], "--rounds 3"),
     "consumers": Subject("500 idle consumers, beside none", "No consumers", "consumers", [

@@ -250,10 +250,15 @@ def test_digests(here):
 
 
 def processes_with_overlays(below):
-    found = []
+    """A container sees its overlay as `/`, and any other process in the bundle."""
+    found, containers = [], set()
+    for file in Path(below).glob("worker/tasks/*/bundle/pid"):
+        with contextlib.suppress(OSError):
+            containers.add(file.read_text().strip())
     for file in Path("/proc").glob("[0-9]*/mountinfo"):
         with contextlib.suppress(OSError):
-            if re.search(rf" {below}/\S+/rootfs .* - overlay ", file.read_text()):
+            point = "/" if file.parent.name in containers else rf"{below}/\S+/rootfs"
+            if re.search(rf" / {point} .* - overlay ", file.read_text()):
                 found.append(file.parent.name)
     return found
 

@@ -156,9 +156,15 @@ def test_crashes_of_nodes_are_remembered_and_graceful_restarts_are_not(machine):
             os.kill(int(pid), signal)
         until("both are back", lambda: starts() > before, ignore=[AssertionError])
 
+    deploy(machine, wait="", restart="no", command=["sh", "-c", "until [ -e /data/end ]; do sleep 0.1; done; exit 7"])
+    machine.cli("service exec t-app -- true", seconds=30)
     for signal in SIGTERM, SIGTERM, SIGTERM, SIGKILL, SIGKILL:
         restart(signal)
     until("no crash loop", lambda: not loops & conditions(machine), 10)
     restart(SIGKILL)
     until("both crash loops", lambda: loops <= conditions(machine), 10)
+    # The worker is no longer the parent of this container, and reads its exit code from a file.
+    machine.try_cli("service exec t-app -- touch /data/end")
+    machine.cli("service ps t-app --all --output json", '"code": 7', 30)
+    machine.cli("stack rm t")
     machine.cli("cluster health", seconds=120)

@@ -207,6 +207,8 @@ def serve(here, address="127.0.0.1"):
     os.environ["SSL_CERT_FILE"] = certificate
     Path(hosts).write_text(f"127.0.0.1 localhost\n{address} index.docker.io registry-1.docker.io\n")
     subprocess.run(["mount", "--bind", hosts, "/etc/hosts"], check=True)
+    # With the default listen backlog of 5, parallel requests would wait a second for a SYN retry.
+    http.server.ThreadingHTTPServer.request_queue_size = 128
     private, hub = (http.server.ThreadingHTTPServer((host, port), Registry)
                     for host, port in [("0.0.0.0", 5000), (address, 443)])
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

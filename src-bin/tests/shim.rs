@@ -47,3 +47,22 @@ fn a_detached_container_is_awaited_although_its_parent_outlives_the_runtime() {
     shim.args(["run-shim", r#"{"pid_file":"pid"}"#, "sh", "-c", script]);
     assert_eq!(shim.current_dir(&dir).status().unwrap().code(), Some(7));
 }
+
+#[test]
+fn a_shim_survives_a_hangup_records_the_exit_code_and_leaves_no_process() {
+    let dir = tempfile::tempdir().unwrap();
+    // The container exits once the runtime is gone.
+    let script = "
+        kill -HUP $PPID
+        setsid sleep 1000 & echo $! >orphan
+        (while kill -0 $$ 2>/dev/null; do sleep 0.01; done; exit 7) & echo $! >pid";
+    let options = r#"{"pid_file":"pid","exit_file":"exit"}"#;
+    let mut shim = Command::new(env!("CARGO_BIN_EXE_seaworthy"));
+    shim.args(["run-shim", options, "sh", "-c", script]);
+    shim.current_dir(&dir).env("SEAWORTHY_MARK", "shim-test");
+    assert_eq!(shim.status().unwrap().code(), Some(7));
+    let read = |name| std::fs::read_to_string(dir.path().join(name)).unwrap();
+    let recorded = rt::processes::ExitInfo::from_record(&read("exit"), "shim-test");
+    assert_eq!(recorded.unwrap().code, Some(7));
+    assert!(!std::fs::exists(format!("/proc/{}", read("orphan").trim())).unwrap());
+}

@@ -120,7 +120,8 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
         if let Some(volumes) = &scenario.workload.volumes_alone {
             crate::volumes::simulate(&plan, volumes, &world, &recorder, &mut report).await;
         } else {
-            crate::traffic::alone::simulate(&world, &recorder, &mut report).await;
+            crate::traffic::tunnels::simulate(&plan, &world, &recorder).await;
+            crate::traffic::alone::simulate(&plan, &world, &recorder, &mut report).await;
         }
         world.network.shutdown();
         finish_report(&mut report, &recorder);

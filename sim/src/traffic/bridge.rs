@@ -4,6 +4,7 @@
 //! its tunnels. Bytes between a container and its proxy pass through memory. Not simulated: DNS
 //! messages, the packet filter, and UDP.
 
+use super::forwarding::Flows;
 use super::lock;
 use super::proxy_process::ProxyProcess;
 use crate::env::net::{Network, Owner};
@@ -37,6 +38,7 @@ pub(super) struct Bridge {
     pub(super) network: Network,
     pub(super) host: String,
     recorder: Recorder,
+    pub(super) flows: Flows,
     pub(super) proxy: Arc<Mutex<Option<ProxyProcess>>>,
     containers: Arc<Mutex<BTreeMap<Ipv4Addr, Container>>>,
 }
@@ -46,6 +48,7 @@ impl Bridge {
         Bridge {
             host: host.to_owned(),
             network,
+            flows: Flows::new(recorder.clone()),
             recorder,
             proxy: Arc::default(),
             containers: Arc::default(),
@@ -59,6 +62,7 @@ impl Bridge {
 
     /// The connections to a container, which has its address until the result is dropped.
     pub(super) fn attach(&self, task: TaskId, address: Ipv4Addr) -> mpsc::Receiver<(u16, Stream)> {
+        self.flows.check_reset(address);
         let (sender, receiver) = mpsc::channel(BACKLOG);
         if let Some((other, queue)) = lock(&self.containers).insert(address, (task, sender))
             && !queue.is_closed()
@@ -95,7 +99,16 @@ impl Bridge {
         port: u16,
     ) -> io::Result<Stream> {
         let (near, far) = tokio::io::duplex(SOCKET_BYTES);
-        self.running_proxy()?.adopt(
+        let proxy = self.running_proxy()?;
+        if let Some(to) = proxy::forwarding::target(&proxy.table(), &name)
+            && to != from
+            && let Ok(server) = self.dial(port, |address, _| address == to)
+        {
+            proxy.count_forwarded(from, to);
+            self.flows.forward(to, far, server);
+            return Ok(Box::new(near));
+        }
+        proxy.adopt(
             Named {
                 name,
                 stack: None,
@@ -108,23 +121,18 @@ impl Bridge {
     }
 
     pub(super) async fn serve_tunnel(&self, stream: Stream, from: &str) -> io::Result<()> {
-        let proxy = self.running_proxy()?;
-        proxy.links.accepted(from);
-        let tunnel::Incoming {
-            mut stream,
-            request,
-            worker,
-        } = timeout(OPEN_MAX, Box::pin(proxy.tunnels().accept(stream)))
+        let process = lock(&self.proxy).clone().filter(|proxy| !proxy.has_ended());
+        let process = process.ok_or(ErrorKind::ConnectionRefused)?;
+        process.proxy.links.accepted(from);
+        let accepting = Box::pin(tunnel::Incoming::accept(&process.proxy, stream, from));
+        let incoming = timeout(OPEN_MAX, accepting)
             .await
             .map_err(io::Error::other)??;
-        if worker.is_some_and(|worker| !proxy.table().peers.contains_key(&worker)) {
-            return Err(ErrorKind::PermissionDenied.into());
-        }
-        let container = self.dial(request.port, |_, task| task == request.task);
-        tunnel::respond(&mut stream, container.is_ok()).await?;
-        self.recorder.sometimes("a tunnel reached a container");
-        let stream = proxy.links.watch_caller(stream, from, worker);
-        tunnel::forward(stream, container?).await
+        let connect = |request: tunnel::Request| {
+            self.recorder.sometimes("a tunnel reached a container");
+            std::future::ready(self.dial(request.port, |_, task| task == request.task))
+        };
+        incoming.serve(connect, || process.ended()).await
     }
 
     pub(super) fn running_proxy(&self) -> io::Result<Proxy> {

@@ -21,6 +21,8 @@ pub enum TrafficBug {
     /// The table has only the first task of each service.
     OneTask,
     RetriedPost,
+    /// The proxy does not see that a connection is authenticated.
+    SharedLogin,
     /// The stop signal does not wait until proxies have taken the task out.
     NoDrain,
     /// A proxy keeps the first certificate of each route.
@@ -31,6 +33,12 @@ pub enum TrafficBug {
     OneNetwork,
     /// The proxy knows no worker's port, so it can neither probe a caller nor find a relay.
     NoWorkerAddresses,
+    /// The table keeps removed workers.
+    KeptPeer,
+    /// The proxy goes on trusting a CA that was dropped.
+    KeptAuthority,
+    /// The table keeps the attempts of containers that have ended.
+    KeptAttempts,
     /// Idle connections are closed at once.
     ShortIdle,
     /// Published ports lead to the target of the route.
@@ -59,8 +67,14 @@ impl TrafficBug {
         if self == TrafficBug::KeptCertificate {
             table.certificates.extend(before.certificates.clone());
         }
+        if self == TrafficBug::KeptPeer {
+            table.peers.extend(before.peers.clone());
+        }
         if self == TrafficBug::NoWorkerAddresses {
             table.worker_addresses.clear();
+        }
+        if self == TrafficBug::KeptAttempts {
+            table.attempts.extend(before.attempts.clone());
         }
         if self == TrafficBug::SharedBuiltins {
             share_builtins(table);

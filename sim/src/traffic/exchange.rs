@@ -25,6 +25,8 @@ pub(crate) struct Order {
     pub(crate) response_bytes: usize,
     pub(crate) is_chunked: bool,
     pub(crate) shape: Shape,
+    /// `Authorization` of the request, and `WWW-Authenticate` of the response.
+    pub(crate) authentication: [Option<&'static str>; 2],
     /// How long the task works on it.
     pub(crate) delay: Duration,
     /// The silence within the body of the request, and within that of the response.
@@ -95,11 +97,17 @@ impl Order {
         ];
         head.add(claims[id as usize % claims.len()], "forged");
         head.add("proxy-authorization", "private");
+        if let [Some(credentials), _] = self.authentication {
+            head.add("authorization", credentials);
+        }
         self.with_common_headers(id, head)
     }
 
     pub(super) fn response(&self, id: u64, status: u16) -> (Head, Bytes) {
-        let head = self.with_common_headers(id, Head::new("HTTP/1.1", status));
+        let mut head = self.with_common_headers(id, Head::new("HTTP/1.1", status));
+        if let [_, Some(challenge)] = self.authentication {
+            head.add("www-authenticate", challenge);
+        }
         (head, payload(!id, self.response_bytes))
     }
 

@@ -6,10 +6,10 @@
 //! ```
 //!
 //! Reading order: `exchange`, one request, over `http` or `http2`; `caller` and `pool`, who send
-//! them; `programs`, what runs on a machine beside its worker, with `task`, `proxy_process` and
-//! `bridge`; [`authority`] and [`networks`], which check the tables of proxies; [`bugs`]. This file
-//! has what they share, the steps of scenarios, and the checks. `alone` needs no cluster.
-//! `application` is what the tasks of a rehearsal do.
+//! them; `programs`, what runs on a machine beside its worker, with `task`, `proxy_process`,
+//! `bridge` and `forwarding`; [`authority`] and [`networks`], which check the tables of proxies;
+//! [`bugs`]. This file has what they share, the steps of scenarios, and the checks. `alone` and
+//! `tunnels` need no cluster. `application` is what the tasks of a rehearsal do.
 
 pub(crate) mod alone;
 mod application;
@@ -20,6 +20,7 @@ pub mod bugs;
 pub(crate) mod caller;
 mod exchange;
 pub(crate) mod floating_ip;
+mod forwarding;
 mod http;
 mod http2;
 pub(crate) mod links;
@@ -28,6 +29,7 @@ mod pool;
 mod programs;
 mod proxy_process;
 mod task;
+pub(crate) mod tunnels;
 
 pub(crate) use application::Application;
 pub use caller::{check_reachable, start_callers};

@@ -67,6 +67,7 @@ impl Programs {
                 self.bug,
                 self.traffic.clone(),
                 self.world.network.clone(),
+                self.bridge.flows.clone(),
             )
         });
         Arc::new(running.clone())

@@ -6,6 +6,7 @@
 use super::Traffic;
 use super::bugs::TrafficBug;
 use super::floating_ip::Kernel;
+use super::forwarding::Flows;
 use crate::env::net::Network;
 use api_types::traffic::WorkerTraffic;
 use madsim::runtime::NodeHandle;
@@ -31,6 +32,7 @@ pub(super) struct ProxyProcess {
     host: String,
     traffic: Traffic,
     network: Network,
+    flows: Flows,
 }
 
 impl ProxyProcess {
@@ -41,6 +43,7 @@ impl ProxyProcess {
         bug: Option<TrafficBug>,
         traffic: Traffic,
         network: Network,
+        flows: Flows,
     ) -> Self {
         let tasks = env.tasks();
         let proxy = Proxy::new(env, &tasks, host.to_owned(), Limits::default());
@@ -61,17 +64,24 @@ impl ProxyProcess {
             host: host.to_owned(),
             traffic,
             network,
+            flows,
         }
     }
 
     pub(super) fn kill(&self) {
         self.traffic.state().proxy_ended = Some(self.traffic.recorder.now());
         self.traffic.state().tables.remove(&self.host);
+        self.flows.clear();
         self.has_ended.send_replace(true);
     }
 
     pub(super) fn has_ended(&self) -> bool {
         *self.has_ended.borrow()
+    }
+
+    pub(super) async fn ended(&self) {
+        let mut has_ended = self.has_ended.subscribe();
+        has_ended.wait_for(|has_ended| *has_ended).await.ok();
     }
 
     fn configure(&self, mut table: Arc<Table>) {
@@ -85,7 +95,8 @@ impl ProxyProcess {
             bug.falsify(Arc::make_mut(&mut table), &self.proxy.table());
         }
         self.traffic.observe(&self.host, &table);
-        self.tables.send_replace(table);
+        let before = self.tables.send_replace(Arc::clone(&table));
+        self.flows.follow(&before, &table);
     }
 }
 

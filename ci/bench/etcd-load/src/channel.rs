@@ -15,12 +15,12 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::AsyncWrite;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;
 
 /// Bytes that a member may send without a window update.
-const WINDOW_BYTES: u32 = 16 << 20;
+pub(crate) const WINDOW_BYTES: u32 = 16 << 20;
 
 /// Why a call failed. Errors are counted under their text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -66,12 +66,11 @@ impl Channel {
         let base = format!("http://{}", endpoint.trim_start_matches("http://"));
         let socket = TcpStream::connect(&base["http://".len()..]).await?;
         socket.set_nodelay(true)?;
-        let (reader, writer) = socket.into_split();
         let (streams, connection) = h2::client::Builder::new()
             .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
             .enable_push(false)
-            .handshake(tokio::io::join(reader, Unvectored(writer)))
+            .handshake(unvectored(socket))
             .await?;
         // Ends when the last clone of `streams` is dropped. A failure shows in the calls.
         tokio::spawn(async move { connection.await.ok() });
@@ -125,8 +124,13 @@ impl Channel {
     }
 }
 
-/// Makes `h2` collect small requests for one write, as Go's gRPC does. With a vectored writer, each
+/// Makes `h2` collect small messages for one write, as Go's gRPC does. With a vectored writer, each
 /// one of more than 256 bytes takes a system call.
+pub(crate) fn unvectored(socket: TcpStream) -> impl AsyncRead + AsyncWrite + Unpin {
+    let (reader, writer) = socket.into_split();
+    tokio::io::join(reader, Unvectored(writer))
+}
+
 struct Unvectored(OwnedWriteHalf);
 
 impl AsyncWrite for Unvectored {
@@ -166,13 +170,18 @@ async fn receive(answer: ResponseFuture) -> Result<Bytes, Error> {
     if head.headers.contains_key("grpc-status") {
         check(Some(&head.headers))?;
     }
+    let body = read_body(&mut stream).await?;
+    check(stream.trailers().await?.as_ref())?;
+    Ok(body)
+}
+
+pub(crate) async fn read_body(stream: &mut h2::RecvStream) -> Result<Bytes, Error> {
     let mut body = BytesMut::new();
     while let Some(chunk) = stream.data().await {
         let chunk = chunk?;
         stream.flow_control().release_capacity(chunk.len())?;
         body.extend_from_slice(&chunk);
     }
-    check(stream.trailers().await?.as_ref())?;
     Ok(body.freeze())
 }
 

@@ -185,7 +185,8 @@ async fn drive(mut client: Client, number: u64, shared: Arc<Shared>) {
         let result = client.call(random.next() % keys).await;
         let end = Instant::now();
         let failed = result.is_err();
-        if start >= window.measure_from {
+        // Also if it began in the warmup: otherwise a slower server would lose more of its window.
+        if end >= window.measure_from {
             let mut tally = shared
                 .tally
                 .lock()

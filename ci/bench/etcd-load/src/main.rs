@@ -7,7 +7,7 @@
 //!
 //! Reading order: [`wire`], the bytes of a call; [`channel`], one HTTP/2 connection; [`client`],
 //! the calls; [`load`], when they are made; [`cost`], resources used by the servers; [`report`],
-//! the results, with the names of `seaworthy bench`.
+//! the results, with the names of `seaworthy bench`; [`floor`], a server that does no work.
 //!
 //! Left out: open loop, TLS, authentication, and reconnecting. It measures a healthy cluster on
 //! this machine; a call on a broken connection is counted as an error.
@@ -21,6 +21,7 @@
 mod channel;
 mod client;
 mod cost;
+mod floor;
 mod load;
 mod report;
 mod wire;
@@ -84,6 +85,9 @@ pub(crate) struct Options {
     /// Process ids of the servers, to report CPU and bytes written per operation
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     pub(crate) pids: Vec<u32>,
+    /// Generate no load, but listen on the first endpoint and respond to puts and gets at once
+    #[arg(long)]
+    pub(crate) floor: bool,
     /// Print one line of JSON
     #[arg(long)]
     pub(crate) json: bool,
@@ -131,6 +135,12 @@ fn seconds(text: &str) -> Result<f64, String> {
 
 fn main() -> anyhow::Result<()> {
     let options = Options::parse();
+    if options.floor {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build()?;
+        let listener = runtime.block_on(tokio::net::TcpListener::bind(&options.endpoints[0]))?;
+        return Ok(runtime.block_on(floor::serve(listener, options.value_bytes))?);
+    }
     anyhow::ensure!(options.seconds > 0.0, "--seconds must be above 0");
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(usize::from(options.threads))

@@ -39,7 +39,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, Serve
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
-use rustls::{AlertDescription, CertificateError, ClientConfig, ServerConfig};
+use rustls::{AlertDescription, CertificateError, CipherSuite, ClientConfig, ServerConfig};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,6 +61,8 @@ struct Shared {
     clock: Clock,
     provider: Arc<CryptoProvider>,
     is_revoked: IsRevoked,
+    /// Names for ALPN.
+    protocols: Vec<Vec<u8>>,
     current: watch::Sender<Current>,
     client_rules: watch::Sender<ClientRules>,
 }
@@ -99,6 +101,14 @@ pub struct Accepted {
     /// The verified caller; none without a certificate. Its certificate may be out of date
     /// ([`TrustBundle::verify`]), and see [`Callers::Anyone`].
     pub peer: Option<Peer>,
+}
+
+/// An opened connection.
+pub struct Connected {
+    pub stream: Stream,
+    pub peer: Peer,
+    /// The offered protocol that the server has chosen, if any.
+    pub protocol: Option<Vec<u8>>,
 }
 
 /// Whom a client wants to reach.
@@ -151,9 +161,21 @@ pub enum Refused {
 impl Tls {
     /// Without credentials: accepts and opens nothing until [`Tls::install`].
     pub fn new(clock: Clock, is_revoked: IsRevoked) -> Self {
+        Self::with_protocols(clock, is_revoked, Vec::new())
+    }
+
+    /// As [`Tls::new`], for a server that announces `protocols` with ALPN. It also accepts callers
+    /// that offer none.
+    pub fn with_protocols(clock: Clock, is_revoked: IsRevoked, protocols: Vec<Vec<u8>>) -> Self {
+        let mut provider = rustls::crypto::ring::default_provider();
+        // AES-128 is faster than AES-256, and as strong as the P-256 keys of the certificates.
+        provider
+            .cipher_suites
+            .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
         Tls(Arc::new(Shared {
             clock,
-            provider: Arc::new(rustls::crypto::ring::default_provider()),
+            provider: Arc::new(provider),
+            protocols,
             is_revoked,
             current: watch::Sender::default(),
             client_rules: watch::Sender::default(),
@@ -258,6 +280,17 @@ impl Tls {
         stream: Stream,
         expected: Expected,
     ) -> Result<(Stream, Peer), Error> {
+        let connected = self.connect_offering(stream, expected, Vec::new()).await?;
+        Ok((connected.stream, connected.peer))
+    }
+
+    /// As [`Tls::connect`], and offers `protocols` with ALPN.
+    pub async fn connect_offering(
+        &self,
+        stream: Stream,
+        expected: Expected,
+        protocols: Vec<Vec<u8>>,
+    ) -> Result<Connected, Error> {
         let mut changes = self.0.current.subscribe();
         let current = changes.borrow_and_update().clone();
         let verifier = ServerVerifier {
@@ -287,6 +320,7 @@ impl Tls {
         };
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
+        config.alpn_protocols = protocols;
         // The verifier checks the identity; this name is neither sent nor checked.
         let name = ServerName::try_from("seaworthy").expect("a valid name");
         let connecting = TlsConnector::from(Arc::new(config)).connect(name, stream);
@@ -301,8 +335,13 @@ impl Tls {
             let checked = expected.check(Some(trust), &first, &others, clock.wall_ms());
             checked.map(drop)
         };
+        let protocol = stream.get_ref().1.alpn_protocol().map(<[u8]>::to_vec);
         let stream = VerifiedStream::new(Box::new(stream), changes, verify);
-        Ok((Box::new(stream), peer))
+        Ok(Connected {
+            stream: Box::new(stream),
+            peer,
+            protocol,
+        })
     }
 
     /// Whether a caller is still accepted: connections outlive removals.
@@ -334,6 +373,7 @@ impl Tls {
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(certified))));
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
+        config.alpn_protocols.clone_from(&self.0.protocols);
         Ok(Arc::new(config))
     }
 }

@@ -46,6 +46,9 @@ impl ReadBudget {
 pub(super) struct KeyRange {
     start: Bytes,
     end: RangeEnd,
+    /// Whether a walk seeks past long histories at once. Not in entries: that changes what it
+    /// charges, which must be the same on replicas of all versions.
+    pub(super) seeks_early: bool,
 }
 
 /// End of a span.
@@ -69,6 +72,7 @@ impl KeyRange {
         KeyRange {
             start: key.clone(),
             end,
+            seeks_early: false,
         }
     }
 
@@ -173,7 +177,7 @@ impl KeyRange {
             }
         };
         let mut versions = Versions::open(view, &self.start, end, revision)?;
-        while let Some((key, version)) = versions.next_key(budget)? {
+        while let Some((key, version)) = versions.next_key(self.seeks_early, budget)? {
             if let Some(version) = version
                 && !visit(&key, version, budget)?
             {
@@ -230,6 +234,7 @@ impl<'v> Versions<'v> {
     /// The next key of the index, with its version if it existed at the revision.
     fn next_key(
         &mut self,
+        seeks_early: bool,
         budget: &mut ReadBudget,
     ) -> Result<Option<(Bytes, Option<Version>)>, Error> {
         let current_key = self.current.key().map(keys::user_key);
@@ -237,11 +242,17 @@ impl<'v> Versions<'v> {
             && let Some(key) = former.key().map(keys::former_user_key)
             && current_key.as_ref().is_none_or(|current| key <= *current)
         {
+            let exists = current_key.as_ref() == Some(&key);
+            let newest = if exists && seeks_early {
+                self.current.version_number()?
+            } else {
+                0
+            };
             let end = keys::former_end(&key);
-            former.skip_to(&keys::former(&key, self.revision + 1, 0), budget)?;
+            former.skip_to(&keys::former(&key, self.revision + 1, 0), newest, budget)?;
             let mut found = former.next.clone().filter(|(next, _)| *next < end);
-            former.skip_to(&end, budget)?;
-            if current_key.as_ref() == Some(&key) {
+            former.skip_to(&end, newest, budget)?;
+            if exists {
                 found = found.or(self.current.take(budget)?);
             }
             return Ok(Some((key, begun_by(found, self.revision)?)));
@@ -275,6 +286,12 @@ impl<'v> Family<'v> {
         self.next.as_ref().map(|(key, _)| key)
     }
 
+    /// [`Version::version`] of the next record; zero at the end.
+    fn version_number(&self) -> Result<u64, Error> {
+        let raw = self.next.as_ref().map(|(_, raw)| raw.clone());
+        Ok(decode::<Version>("version", raw.unwrap_or_default())?.version)
+    }
+
     fn take(&mut self, budget: &mut ReadBudget) -> Result<Option<Record>, Error> {
         let taken = self.next.take();
         if let Some((key, raw)) = &taken {
@@ -285,10 +302,22 @@ impl<'v> Family<'v> {
     }
 
     /// Passes the records before `target`. So a key with a million versions costs two seeks.
-    fn skip_to(&mut self, target: &Bytes, budget: &mut ReadBudget) -> Result<(), Error> {
-        for _ in 0..SEEK_RECORDS {
+    /// `newest` is the number of its current version, or zero: it tells how many records follow.
+    fn skip_to(
+        &mut self,
+        target: &Bytes,
+        newest: u64,
+        budget: &mut ReadBudget,
+    ) -> Result<(), Error> {
+        for passed in 0..SEEK_RECORDS {
             if self.key().is_none_or(|key| key >= target) {
                 return Ok(());
+            }
+            if passed == 0
+                && newest > SEEK_RECORDS
+                && self.version_number()? < newest - SEEK_RECORDS
+            {
+                break;
             }
             self.take(budget)?;
         }

@@ -4,7 +4,7 @@
 
 use crate::command::{KeyEvent, KeyValue};
 use crate::site::SiteMeta;
-use base::view::{Applied, Error, META_KEY, View};
+use base::view::{Applied, Error, META_KEY, Scan, View};
 use bytes::Bytes;
 use prost::Message;
 
@@ -128,9 +128,29 @@ impl Version {
 
 /// Reads what an event has written. The event must exist.
 pub(super) fn written_by(view: &dyn View, revision: u64, sub: u32) -> Result<KeyValue, Error> {
-    let stored: Option<StoredEvent> = fetch(view, "event", &crate::keys::history(revision, sub))?;
+    decode_written(
+        view.get(&crate::keys::history(revision, sub))?,
+        revision,
+        sub,
+    )
+}
+
+/// As [`written_by`], for the next event of a scan.
+pub(super) fn next_written(
+    events: &mut Scan<'_>,
+    revision: u64,
+    sub: u32,
+) -> Result<KeyValue, Error> {
+    let next = events.next().transpose()?;
+    let next = next.filter(|(key, _)| crate::keys::history_position(key) == (revision, sub));
+    decode_written(next.map(|(_, raw)| raw), revision, sub)
+}
+
+fn decode_written(raw: Option<Bytes>, revision: u64, sub: u32) -> Result<KeyValue, Error> {
     let missing = || Error::corrupt(format!("event {revision}.{sub} is missing"));
-    Ok(stored.ok_or_else(missing)?.event.kv)
+    Ok(decode::<StoredEvent>("event", raw.ok_or_else(missing)?)?
+        .event
+        .kv)
 }
 
 /// Stored form of an event.

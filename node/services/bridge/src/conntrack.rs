@@ -1,7 +1,7 @@
 //! Asks the kernel where a datagram was sent before DNAT changed its destination.
-//! `SO_ORIGINAL_DST` does that only for TCP.
+//! `SO_ORIGINAL_DST` does that only for TCP. Also lists and deletes TCP connections.
 //!
-//! The request and its response are those of ctnetlink (`linux/netfilter/nfnetlink_conntrack.h`).
+//! The messages are those of ctnetlink (`linux/netfilter/nfnetlink_conntrack.h`).
 
 use crate::netlink::{self, NLA_F_NESTED, attribute, find};
 use socket2::Socket;
@@ -9,9 +9,11 @@ use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 const IPPROTO_UDP: u8 = 17;
-/// Types of messages: an entry, and the request for one.
+/// Types of messages: the end of a list, an entry, and the requests for entries.
+const NLMSG_DONE: u16 = 3;
 const CT_NEW: u16 = 0x100;
 const CT_GET: u16 = 0x101;
+const CT_DELETE: u16 = 0x102;
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_TUPLE_IP: u16 = 1;
@@ -21,6 +23,22 @@ const CTA_IP_V4_DST: u16 = 2;
 const CTA_PROTO_NUM: u16 = 1;
 const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_PROTO_DST_PORT: u16 = 3;
+const CTA_PROTOINFO: u16 = 4;
+const CTA_PROTOINFO_TCP: u16 = 1;
+const CTA_PROTOINFO_TCP_STATE: u16 = 1;
+/// The first of the states in which both sides have closed.
+const TCP_CONNTRACK_TIME_WAIT: u8 = 7;
+
+/// A TCP connection.
+pub(crate) struct Flow {
+    pub(crate) client: SocketAddrV4,
+    /// What the client has connected to.
+    pub(crate) destination: SocketAddrV4,
+    /// Where DNAT has sent it.
+    pub(crate) server: Ipv4Addr,
+    /// The kernel's key for it.
+    tuple: Vec<u8>,
+}
 
 pub(crate) struct Conntrack(Socket);
 
@@ -41,6 +59,31 @@ impl Conntrack {
         let length = self.0.read(&mut response)?;
         let missing = "the kernel has no entry for it, or lacks the module nf_conntrack_netlink";
         parse(&response[..length]).ok_or_else(|| io::Error::other(missing))
+    }
+
+    /// The TCP connections that are not closed. Each read makes the kernel queue the next part.
+    pub(crate) fn open_flows(&mut self) -> io::Result<Vec<Flow>> {
+        let (mut flows, mut buffer) = (Vec::new(), vec![0; netlink::DATAGRAM_BYTES_MAX]);
+        self.0.send(&netlink::dump_request(CT_GET))?;
+        loop {
+            let length = self.0.read(&mut buffer)?;
+            for message in netlink::messages(&buffer[..length]) {
+                if netlink::body(message, NLMSG_DONE).is_some() {
+                    return Ok(flows);
+                }
+                let missing =
+                    || io::Error::other("the kernel lacks the module nf_conntrack_netlink");
+                flows.extend(open_flow(
+                    netlink::body(message, CT_NEW).ok_or_else(missing)?,
+                ));
+            }
+        }
+    }
+
+    /// Ends the translation of a connection, unless it has ended already.
+    pub(crate) fn delete(&self, flow: &Flow) -> io::Result<()> {
+        let key = attribute(CTA_TUPLE_ORIG | NLA_F_NESTED, &flow.tuple);
+        self.0.send(&netlink::request(CT_DELETE, 0, &key)).map(drop)
     }
 }
 
@@ -66,10 +109,28 @@ fn request(own: SocketAddrV4, client: SocketAddrV4) -> Vec<u8> {
 /// The original destination in an entry. None for an error.
 fn parse(message: &[u8]) -> Option<SocketAddrV4> {
     let tuple = find(netlink::body(message, CT_NEW)?, CTA_TUPLE_ORIG)?;
-    let address: [u8; 4] = find(find(tuple, CTA_TUPLE_IP)?, CTA_IP_V4_DST)?
+    endpoint(tuple, CTA_IP_V4_DST, CTA_PROTO_DST_PORT)
+}
+
+fn open_flow(entry: &[u8]) -> Option<Flow> {
+    let tcp = find(find(entry, CTA_PROTOINFO)?, CTA_PROTOINFO_TCP)?;
+    if *find(tcp, CTA_PROTOINFO_TCP_STATE)?.first()? >= TCP_CONNTRACK_TIME_WAIT {
+        return None;
+    }
+    let (original, reply) = (find(entry, CTA_TUPLE_ORIG)?, find(entry, CTA_TUPLE_REPLY)?);
+    Some(Flow {
+        client: endpoint(original, CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT)?,
+        destination: endpoint(original, CTA_IP_V4_DST, CTA_PROTO_DST_PORT)?,
+        server: *endpoint(reply, CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT)?.ip(),
+        tuple: original.to_vec(),
+    })
+}
+
+fn endpoint(tuple: &[u8], address_kind: u16, port_kind: u16) -> Option<SocketAddrV4> {
+    let address: [u8; 4] = find(find(tuple, CTA_TUPLE_IP)?, address_kind)?
         .try_into()
         .ok()?;
-    let port = find(find(tuple, CTA_TUPLE_PROTO)?, CTA_PROTO_DST_PORT)?;
+    let port = find(find(tuple, CTA_TUPLE_PROTO)?, port_kind)?;
     let port = u16::from_be_bytes(port.try_into().ok()?);
     Some(SocketAddrV4::new(Ipv4Addr::from(address), port))
 }

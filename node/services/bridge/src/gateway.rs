@@ -5,9 +5,11 @@ use crate::conntrack::Conntrack;
 use crate::control::Caller;
 use crate::datagrams;
 use crate::dns::{self, QUERY_BYTES_MAX, Query};
-use crate::handshake::{self, Handshakes, Syn};
+use crate::forwarder::Forwarder;
+use crate::handshake::{Handshakes, Syn};
 use crate::host::Host;
 use crate::names::Names;
+use crate::netlink;
 use crate::relay::Relay;
 use crate::sessions::Destination;
 use crate::sockets::{self, InUse, PROXY_PORT, Sockets};
@@ -70,6 +72,7 @@ pub(crate) struct Gateway {
     servers: Mutex<Vec<IpAddr>>,
     names: Mutex<Names>,
     handshakes: Arc<Handshakes>,
+    forwarder: Forwarder,
     /// Held while the names are written, so that the newest text is written last.
     saving: tokio::sync::Mutex<()>,
     /// See [`PENDING_MAX`].
@@ -96,8 +99,10 @@ impl Gateway {
         let names_udp = sockets::use_udp(sockets, &names_udp)?;
         let syns = sockets::use_udp(sockets, &syns)?;
         let saved = context.host.read(context.dir.join(NAMES_FILE)).await;
+        let handshakes = Arc::new(Handshakes::new(&context.clock, subnet.gateway())?);
         let this = Arc::new(Gateway {
-            handshakes: Arc::new(Handshakes::new(&context.clock, subnet.gateway())?),
+            forwarder: Forwarder::new(context.clone(), subnet, Arc::clone(&handshakes)),
+            handshakes,
             context,
             subnet,
             dns_udp: sockets::use_udp(sockets, &dns_udp)?,
@@ -118,9 +123,15 @@ impl Gateway {
                 this.serve_names(&names),
                 this.relay_names(names_udp),
                 this.follow_resolv_conf(),
+                this.follow_tables(),
             );
         });
         Ok(guard)
+    }
+
+    async fn follow_tables(&self) {
+        let following = self.forwarder.run(&self.names);
+        self.stop.run_until_cancelled(following).await;
     }
 
     async fn follow_resolv_conf(&self) {
@@ -136,22 +147,34 @@ impl Gateway {
     }
 
     async fn serve_syns(&self, log: &UdpSocket) {
-        let mut buffer = vec![0; handshake::MESSAGE_BYTES_MAX];
+        let mut buffer = vec![0; netlink::DATAGRAM_BYTES_MAX];
         while let Some(received) = self.stop.run_until_cancelled(log.recv(&mut buffer)).await {
             let Ok(length) = received else {
                 // The socket has overflowed. Clients repeat their SYNs.
                 self.context.clock.sleep(ERROR_PAUSE).await;
                 continue;
             };
-            let Some(syn) = Syn::of_message(&buffer[..length]) else {
-                continue;
-            };
-            let (from, to) = (IpAddr::V4(*syn.from.ip()), syn.to);
-            if let Some(client) = self.handshakes.hold(syn)
-                && let Some(named) = self.destination(to, from)
-            {
-                self.context.proxy.adopt(named, from, client);
+            for syn in netlink::messages(&buffer[..length]).filter_map(Syn::of_message) {
+                self.serve_syn(syn);
             }
+        }
+    }
+
+    fn serve_syn(&self, syn: Syn) {
+        let proxy = &self.context.proxy;
+        if syn.is_from_server() {
+            return proxy.count_forwarded(*syn.to.ip(), *syn.from.ip());
+        }
+        let (from, to) = (IpAddr::V4(*syn.from.ip()), syn.to);
+        if let Some(client) = self.handshakes.hold(syn)
+            && let Some(named) = self.destination(to, from)
+        {
+            // Either the task has refused it, or a firewall reload has emptied the map.
+            let target = proxy::forwarding::target(&proxy.table(), &named.name);
+            if target.is_some_and(|target| IpAddr::V4(target) != from) {
+                self.forwarder.request_repair();
+            }
+            proxy.adopt(named, from, client);
         }
     }
 
@@ -403,6 +426,17 @@ impl Gateway {
                 ?written,
                 "cannot save the addresses of names: they may change when the proxy restarts"
             );
+        }
+        // Otherwise the first connections, which a pool keeps, would go through the proxy.
+        let syncing = self.forwarder.sync(&self.names);
+        if self
+            .context
+            .clock
+            .timeout(FORWARD_MAX, syncing)
+            .await
+            .is_err()
+        {
+            self.forwarder.request_repair();
         }
         Some(number)
     }

@@ -4,6 +4,8 @@
 //! A listening socket would complete each handshake at once. So a rule drops the SYN, and passes a
 //! copy to the proxy (NFLOG, `linux/netfilter/nfnetlink_log.h`). When the proxy has reached a task,
 //! it sends the SYN again, which now gets to its listener. Otherwise it responds with a reset.
+//!
+//! Of a connection that the kernel forwards, the proxy gets only the SYN-ACK, to count it.
 
 use crate::gateway::set_options;
 use crate::netlink::{self, attribute};
@@ -25,8 +27,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
-/// Room for a message with one packet.
-pub(crate) const MESSAGE_BYTES_MAX: usize = 4 << 10;
+/// How long the kernel collects SYN-ACKs for one datagram, in hundredths of a second.
+const BATCH_CENTISECONDS: u32 = 5;
 /// Room in the kernel for some thousand SYNs, also while no proxy runs.
 const QUEUE_BYTES: usize = 8 << 20;
 /// A client that does not complete its handshake in this time has given up.
@@ -36,12 +38,14 @@ const NLMSG_ERROR: u16 = 2;
 const NFULNL_MSG_PACKET: u16 = 0x400;
 const NFULNL_MSG_CONFIG: u16 = 0x401;
 const NFULA_CFG_CMD: u16 = 1;
+const NFULA_CFG_TIMEOUT: u16 = 4;
 const NFULNL_CFG_CMD_BIND: u8 = 1;
 const NFULA_PAYLOAD: u16 = 9;
 const IPPROTO_TCP: u8 = 6;
 const IPPROTO_RAW: i32 = 255;
 /// A header of TCP without options.
 const TCP_HEADER_BYTES: usize = 20;
+const SYN_AND_ACK: u8 = 0x12;
 const RST_AND_ACK: u8 = 0x14;
 
 /// A socket that gets the packets of an NFLOG group.
@@ -50,7 +54,11 @@ pub(crate) fn subscribe(group: u16) -> io::Result<OwnedFd> {
     // In a user namespace the limit of the machine applies.
     setsockopt(&socket, sockopt::RcvBufForce, &QUEUE_BYTES)
         .or_else(|_| setsockopt(&socket, sockopt::RcvBuf, &QUEUE_BYTES))?;
-    let bind = attribute(NFULA_CFG_CMD, &[NFULNL_CFG_CMD_BIND]);
+    let mut bind = attribute(NFULA_CFG_CMD, &[NFULNL_CFG_CMD_BIND]);
+    bind.extend(attribute(
+        NFULA_CFG_TIMEOUT,
+        &BATCH_CENTISECONDS.to_be_bytes(),
+    ));
     socket.send(&netlink::request(NFULNL_MSG_CONFIG, group, &bind))?;
     // The kernel responds at once, and only with an error.
     let mut response = [0; netlink::HEAD_BYTES];
@@ -63,7 +71,7 @@ pub(crate) fn subscribe(group: u16) -> io::Result<OwnedFd> {
     Ok(socket.into())
 }
 
-/// The first packet of a connection.
+/// The first packet of a client or a server.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Syn {
     pub(crate) from: SocketAddrV4,
@@ -76,6 +84,10 @@ impl Syn {
     pub(crate) fn of_message(message: &[u8]) -> Option<Self> {
         let attributes = netlink::body(message, NFULNL_MSG_PACKET)?;
         Self::parse(netlink::find(attributes, NFULA_PAYLOAD)?)
+    }
+
+    pub(crate) fn is_from_server(&self) -> bool {
+        self.header[13] & SYN_AND_ACK == SYN_AND_ACK
     }
 
     /// Offsets are those of RFC 791 and RFC 9293.
@@ -184,6 +196,15 @@ impl Handshakes {
             Some(waiting) => waiting.send(client),
             None => Err(client),
         }
+    }
+
+    /// Resets a client whose connection to `name` conntrack has forgotten. A reset needs the exact
+    /// sequence number, which only the client knows. An unexpected SYN makes it send an ACK (RFC
+    /// 5961), which now reaches the proxy's listener, and the kernel responds with the reset.
+    pub(crate) fn provoke_reset(&self, client: SocketAddrV4, name: SocketAddrV4) {
+        let mut header = vec![0; TCP_HEADER_BYTES];
+        header[12..14].copy_from_slice(&[5 << 4, SYN_AND_ACK]);
+        self.send(&packet(name, client, header), *client.ip());
     }
 
     /// After an error, the client repeats its SYN.

@@ -244,11 +244,7 @@ impl Host {
 
     /// In doubt it exists, and running it reports the error.
     pub(crate) async fn has_program(&self, name: &'static str) -> bool {
-        let find = move || {
-            Ok(PATH
-                .split(':')
-                .any(|dir| Path::new(dir).join(name).exists()))
-        };
+        let find = move || Ok(find_program(name).is_some());
         self.on_thread(find).await.unwrap_or(true)
     }
 
@@ -398,7 +394,9 @@ route add default via {gateway}"
         input: &str,
     ) -> Result<String, String> {
         let (program, arguments) = line.split_once(' ').unwrap_or((line, ""));
-        let mut command = tokio::process::Command::new(program);
+        // To search another `PATH`, std would fork the whole worker instead of using `posix_spawn`.
+        let path = find_program(program).unwrap_or_else(|| program.into());
+        let mut command = tokio::process::Command::new(path);
         // Its own process group: Ctrl-C is for the worker, which then cleans up.
         command
             .args(arguments.split(' '))
@@ -429,6 +427,11 @@ route add default via {gateway}"
         let stderr: Vec<&str> = stderr.lines().take(2).map(str::trim).collect();
         Err(format!("{program} failed: {}", stderr.join("; ")))
     }
+}
+
+fn find_program(name: &str) -> Option<PathBuf> {
+    let mut paths = PATH.split(':').map(|dir| Path::new(dir).join(name));
+    paths.find(|path| path.exists())
 }
 
 fn no_subnet(range: Ipv4Net, why: &str) -> String {

@@ -7,6 +7,7 @@
 //!
 //!   container --> gateway:53 ----------DNAT--> name server
 //!             --> address of a name ---DNAT--> proxy --> a healthy task
+//!                                  \-DNAT--> its only task, if that is local (`forwarder`)
 //!             --> anything else -------masquerade--> outside
 //! ```
 //!
@@ -32,6 +33,7 @@ mod datagrams;
 pub mod dns;
 mod firewall;
 mod floating_ip;
+mod forwarder;
 mod gateway;
 mod handover_rules;
 mod handshake;

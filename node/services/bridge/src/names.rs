@@ -27,6 +27,10 @@ impl Names {
         self.0.get(number)
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &String> {
+        self.0.iter()
+    }
+
     pub(crate) fn find(&self, name: &str) -> Option<usize> {
         self.0.iter().position(|known| known == name)
     }

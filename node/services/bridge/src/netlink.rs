@@ -7,9 +7,13 @@ const AF_NETLINK: i32 = 16;
 const NETLINK_NETFILTER: i32 = 12;
 const AF_INET: u8 = 2;
 const NLM_F_REQUEST: u16 = 1;
+const NLM_F_DUMP: u16 = 0x300;
 pub(crate) const NLA_F_NESTED: u16 = 1 << 15;
 /// `nlmsghdr` and `nfgenmsg`.
 pub(crate) const HEAD_BYTES: usize = 20;
+
+/// The kernel sends no larger datagram of messages.
+pub(crate) const DATAGRAM_BYTES_MAX: usize = 32 << 10;
 
 /// A socket that never blocks.
 pub(crate) fn open() -> io::Result<Socket> {
@@ -28,6 +32,25 @@ pub(crate) fn request(kind: u16, resource: u16, attributes: &[u8]) -> Vec<u8> {
     message.extend(resource.to_be_bytes());
     message.extend(attributes);
     message
+}
+
+/// A request for all entries.
+pub(crate) fn dump_request(kind: u16) -> Vec<u8> {
+    let mut message = request(kind, 0, &[]);
+    message[6..8].copy_from_slice(&(NLM_F_REQUEST | NLM_F_DUMP).to_ne_bytes());
+    message
+}
+
+/// The messages in one datagram.
+pub(crate) fn messages(mut datagram: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let length = u32::from_ne_bytes(*datagram.first_chunk()?) as usize;
+        let message = datagram.get(..length.max(HEAD_BYTES))?;
+        datagram = datagram
+            .get(message.len().next_multiple_of(4)..)
+            .unwrap_or_default();
+        Some(message)
+    })
 }
 
 /// The attributes of a message, if it has this type.

@@ -69,6 +69,10 @@ impl ProxyClient {
             .arg(RUN_PROXY)
             .args(arguments)
             .env_clear()
+            // See `allocator` in the binary.
+            .env("PPROF_ALLOC_ALLOCATOR", "mimalloc")
+            .env("MIMALLOC_ALLOW_THP", "0")
+            .env("MIMALLOC_ARENA_RESERVE", "64MiB")
             .current_dir("/")
             .process_group(0)
             .stdin(OwnedFd::from(other))

@@ -31,6 +31,9 @@ impl Rules {
 
     /// Containers have raw sockets. Each one may send only IPv4 and ARP, from its own addresses.
     /// Frames pass only within a network, and never to the loopback addresses of a neighbour.
+    ///
+    /// The replies of a forwarded name need conntrack, which sees bridged frames only with
+    /// `br_netfilter`. If the chain `guard` has not set their TTL, they are routed instead.
     fn bridge_table(&self) -> String {
         let set = |element: fn(Ipv4Addr) -> String| {
             Vec::from_iter(self.containers.iter().copied().map(element)).join(", ")
@@ -49,7 +52,13 @@ impl Rules {
         };
         let mut neighbours =
             self.within_networks("iifname", "oifname", |own| format!("{:?}", veth(own)));
+        let mut untracked = String::new();
         if !self.containers.is_empty() {
+            let (own, gateway) = (self.subnet.0, mac(self.subnet.gateway()));
+            untracked = format!(
+                "ip ttl != {CONTAINER_TTL} ip protocol tcp ip daddr {own} iifname {{ {ports} }} \
+                 meta pkttype set host ether daddr set {gateway}"
+            );
             neighbours += &format!("    iifname {{ {ports} }} drop");
         }
         let table = self.subnet.table();
@@ -60,6 +69,10 @@ table bridge {table} {{
   chain sources {{
     type filter hook prerouting priority -300;
     {rules}
+  }}
+  chain untracked {{
+    type filter hook prerouting priority 100;
+    {untracked}
   }}
   chain neighbours {{
     type filter hook forward priority 0;
@@ -81,6 +94,11 @@ table bridge {table} {{
 
     /// Networks are checked here, too: a container can send to a neighbour through the gateway.
     /// The TTL tells the nodes of all machines that a connection comes from a container.
+    ///
+    /// The first SYN to a name in `forwarded` goes to its container. A repeated one is found in
+    /// `connecting`, and goes to the proxy, which waits for a task. A container's refusal gets a
+    /// wrong acknowledgment number, so the client ignores it and repeats its SYN at once. Invalid
+    /// packets are not translated, and would make their receiver reset the connection.
     fn ip_table(&self) -> String {
         let subnet = self.subnet;
         let (table, bridge, gateway) = (subnet.table(), subnet.bridge(), subnet.gateway());
@@ -93,6 +111,7 @@ table bridge {table} {{
             format!("ip saddr {{ {internal} }} jump internal")
         };
         let probe = subnet.probe();
+        let syn = "ip saddr . tcp sport . ip daddr";
         let both = "meta l4proto { tcp, udp } th";
         let host_ports = match self.publish {
             Some(Ipv4Addr::UNSPECIFIED) => dnat(both, &self.host_ports),
@@ -103,6 +122,17 @@ table bridge {table} {{
             r#"add table ip {table}
 flush table ip {table}
 table ip {table} {{
+  map forwarded {{ type ipv4_addr : ipv4_addr; }}
+  set own_names {{ type ipv4_addr . ipv4_addr; }}
+  set connecting {{ type ipv4_addr . inet_service . ipv4_addr; flags dynamic, timeout; timeout 12s; size 131072; }}
+  chain connect {{
+    {syn} != @connecting add @connecting {{ {syn} }} ip saddr . ip daddr != @own_names dnat to ip daddr map @forwarded
+    log group {group} queue-threshold 1 drop
+  }}
+  chain handshake {{
+    tcp flags & rst == rst tcp ackseq set 0
+    tcp flags & (syn | ack) == syn | ack log group {group} delete @connecting {{ ip daddr . tcp dport . ct original ip daddr }}
+  }}
   chain internal {{
     ct direction reply accept
     ip daddr {gateway} {both} dport {{ {DNS_PORT}, {PROXY_PORT} }} accept
@@ -127,7 +157,7 @@ table ip {table} {{
   }}
   chain prerouting {{
     type nat hook prerouting priority -100;
-    ip daddr {names} tcp flags & (syn | ack) == syn log group {group} queue-threshold 1 drop
+    ip daddr {names} tcp flags & (syn | ack) == syn jump connect
     jump names
     iifname "{bridge}" return
     ip daddr 127.0.0.0/8 return
@@ -135,6 +165,7 @@ table ip {table} {{
   }}
   chain output {{
     type nat hook output priority -100;
+    ip daddr {names} delete @connecting {{ {syn} }}
     jump names
     ip daddr 127.0.0.0/8 return
     fib daddr type local jump host_ports
@@ -142,6 +173,8 @@ table ip {table} {{
   chain forward {{
     type filter hook forward priority 0;
     ip daddr {names} reject
+    ct state invalid iifname "{bridge}" oifname "{bridge}" ip protocol tcp drop
+    ct status & (dnat | assured) == dnat ct direction reply ct original ip daddr {names} jump handshake
 {neighbours}
     iifname "{bridge}" oifname "{bridge}" drop
     {internal}
@@ -162,6 +195,18 @@ table ip {table} {{
 "#
         )
     }
+}
+
+/// One transaction that sets which addresses of names lead to which containers. A container reaches
+/// itself through the proxy: it would drop a packet from its own address.
+pub(crate) fn forward_names(subnet: Subnet, targets: &[(Ipv4Addr, Ipv4Addr)]) -> String {
+    let table = subnet.table();
+    let mut script = format!("flush map ip {table} forwarded\nflush set ip {table} own_names\n");
+    for (name, container) in targets {
+        script += &format!("add element ip {table} forwarded {{ {name} : {container} }}\n");
+        script += &format!("add element ip {table} own_names {{ {container} . {name} }}\n");
+    }
+    script
 }
 
 fn dnat(matching: &str, forwards: &[Forward]) -> String {

@@ -9,7 +9,7 @@ use crate::{datagrams, relay};
 use base::sync::lock;
 use futures::stream::{FuturesUnordered, StreamExt};
 use proxy::Addresses;
-use proxy::tunnel::{Request, respond};
+use proxy::tunnel::{Incoming, Request, respond};
 use rt::Stream;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -30,6 +30,8 @@ const OPEN_MAX: Duration = Duration::from_secs(5);
 pub(crate) struct TunnelServer {
     context: Context,
     places: Arc<Semaphore>,
+    /// With fewer free places, tunnels are not kept for reuse.
+    places_reserved: usize,
     /// Who has places without having shown a certificate.
     strangers: Addresses,
     resolver: Arc<Resolver>,
@@ -42,11 +44,12 @@ impl TunnelServer {
             resolver: Arc::new(Resolver::new(&context.clock, &context.tasks)),
             context,
             places: Arc::new(Semaphore::new(places)),
+            places_reserved: places / 2,
             strangers: Addresses::default(),
         }
     }
 
-    /// Accepts until the stop. Open tunnels go on.
+    /// Accepts until the stop. Open connections go on, and idle tunnels are closed.
     pub(crate) async fn serve(self, listener: InUse<TcpListener>, stop: CancellationToken) {
         while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
             let Ok((stream, from)) = accepted else {
@@ -58,9 +61,9 @@ impl TunnelServer {
             let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
                 continue;
             };
-            let this = self.clone();
+            let (this, stop) = (self.clone(), stop.clone());
             self.context.tasks.spawn_unfinished(async move {
-                if let Err(error) = this.forward(stream, from).await {
+                if let Err(error) = this.forward(stream, from, &stop).await {
                     tracing::debug!(%from, %error, "a tunnel has failed");
                 }
                 drop(place);
@@ -68,29 +71,47 @@ impl TunnelServer {
         }
     }
 
-    async fn forward(&self, stream: TcpStream, from: SocketAddr) -> io::Result<()> {
+    async fn forward(
+        &self,
+        stream: TcpStream,
+        from: SocketAddr,
+        stop: &CancellationToken,
+    ) -> io::Result<()> {
         let accepting = Box::pin(self.accept(stream, from));
         let accepted = self.context.clock.timeout(OPEN_MAX, accepting).await;
-        let (mut tunnel, request) = accepted.map_err(io::Error::other)??;
-        let Some(address) = self.address_of(request) else {
-            return respond(&mut tunnel, false).await;
-        };
-        if request.is_udp {
-            let container = datagrams::connect(address).await?;
-            respond(&mut tunnel, true).await?;
-            return exchange_datagrams(tunnel, &container).await;
+        let incoming = accepted.map_err(io::Error::other)??;
+        if !incoming.request.is_udp {
+            let closing = || async move {
+                if self.places.available_permits() >= self.places_reserved {
+                    stop.cancelled().await;
+                }
+            };
+            return incoming
+                .serve(|request| self.connect(request), closing)
+                .await;
         }
-        let connecting = TcpStream::connect(address);
-        let Ok(Ok(container)) = self.context.clock.timeout(OPEN_MAX, connecting).await else {
+        let (address, mut tunnel) = (self.address_of(incoming.request), incoming.into_stream());
+        let Some(address) = address else {
             return respond(&mut tunnel, false).await;
         };
-        gateway::set_options(&container)?;
+        let container = datagrams::connect(address).await?;
         respond(&mut tunnel, true).await?;
-        proxy::tunnel::forward(tunnel, Box::new(container)).await
+        exchange_datagrams(tunnel, &container).await
+    }
+
+    async fn connect(&self, request: Request) -> io::Result<Stream> {
+        let address = self.address_of(request).ok_or(io::ErrorKind::NotFound)?;
+        let connecting = self
+            .context
+            .clock
+            .timeout(OPEN_MAX, TcpStream::connect(address));
+        let container = connecting.await.map_err(io::Error::other)??;
+        gateway::set_options(&container)?;
+        Ok(Box::new(container))
     }
 
     /// The handshakes of one address get at most half of the places.
-    async fn accept(&self, stream: TcpStream, from: SocketAddr) -> io::Result<(Stream, Request)> {
+    async fn accept(&self, stream: TcpStream, from: SocketAddr) -> io::Result<Incoming> {
         // Masquerading gives it the address of a worker.
         if rt::real::container_mark::is_from_container(&stream) {
             return Err(io::Error::other("the caller is a container"));
@@ -101,18 +122,11 @@ impl TunnelServer {
             .add(from.ip(), self.places.available_permits() + 1);
         let _counted = counted.ok_or_else(|| io::Error::other("too many handshakes"))?;
         gateway::set_options(&stream)?;
-        let incoming = proxy.tunnels().accept(Box::new(stream)).await?;
-        let is_peer = match incoming.worker {
-            Some(worker) => proxy.table().peers.contains_key(&worker),
-            None => self.is_address_of_worker(from.ip()).await,
-        };
-        if !is_peer {
+        let incoming = Incoming::accept(proxy, Box::new(stream), &from.to_string()).await?;
+        if incoming.worker.is_none() && !self.is_address_of_worker(from.ip()).await {
             return Err(io::Error::other("the caller is no known worker"));
         }
-        let stream = proxy
-            .links
-            .watch_caller(incoming.stream, &from.to_string(), incoming.worker);
-        Ok((stream, incoming.request))
+        Ok(incoming)
     }
 
     /// All that tells a worker from a stranger in a cluster without certificates.

@@ -22,6 +22,7 @@ pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const HOPS_MAX: usize = 16;
 
 /// Who has sent a request, and how.
+#[derive(Clone)]
 pub(crate) struct Origin {
     /// `host:port`.
     pub(crate) peer: String,

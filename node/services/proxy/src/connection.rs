@@ -2,6 +2,7 @@
 
 use crate::breaker::Outcome;
 use crate::callers::Caller;
+use crate::copy::copy;
 use crate::listener::{Proxy, Shared};
 use crate::measured::Measured;
 use crate::outlier::Sample;
@@ -27,10 +28,6 @@ use tokio_util::sync::CancellationToken;
 
 /// A call has failed if its task neither responds nor closes for this long after the client.
 const HANG_MIN: Duration = Duration::from_secs(5);
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-
-/// Bytes that are read at once in each direction.
-const BUFFER_BYTES: usize = 16 << 10;
 /// A connection that its task has ended is closed when the client sends nothing for this long.
 const HALF_CLOSED_MAX: Duration = Duration::from_secs(30);
 /// How often [`silent`] looks at a connection within its time.
@@ -390,7 +387,8 @@ pub(crate) fn open(proxy: &Proxy, choice: &Choice) -> BoxFuture<'static, io::Res
 pub(crate) fn dial(proxy: &Proxy, choice: &Choice) -> BoxFuture<'static, io::Result<Stream>> {
     let (net, address) = (proxy.net.clone(), choice.address.clone());
     if let Access::Tunnel { worker, .. } = choice.access {
-        return Remote::new(proxy, worker, address).dial();
+        let dialing = Remote::new(proxy, worker, address).dial(proxy.clock.now());
+        return Box::pin(async move { Ok(dialing.await?.0) });
     }
     let is_allowed = allowed_ips(choice.is_local, proxy.limits.allows_loopback);
     let links = (!choice.is_local).then(|| proxy.links.clone());
@@ -476,27 +474,6 @@ async fn exchange(
         never = hangs => never,
         () = silent(place, Some(idle_max)) => Err(io::ErrorKind::TimedOut.into()),
         () = half_closed(place, &server_ended) => Ok(()),
-    }
-}
-
-/// Copies until the sender stops sending, and then tells the receiver. Counts in `moved`, and calls
-/// `each` for each part.
-async fn copy(
-    mut from: impl AsyncRead + Unpin,
-    mut to: impl AsyncWrite + Unpin,
-    moved: &AtomicU64,
-    each: impl Fn(),
-) -> io::Result<()> {
-    let mut buffer = vec![0; BUFFER_BYTES];
-    loop {
-        let length = from.read(&mut buffer).await?;
-        if length == 0 {
-            return to.shutdown().await;
-        }
-        each();
-        to.write_all(&buffer[..length]).await?;
-        moved.fetch_add(length as u64, Ordering::Relaxed);
-        to.flush().await?; // TLS keeps what the socket has not taken.
     }
 }
 

@@ -1,9 +1,13 @@
 //! What the proxy reads and changes in the heads of HTTP messages. Pure.
 
-use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE};
+use crate::addresses::client_of;
+use crate::balancer::Origin;
+use http::header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
 use http::uri::Authority;
-use http::{HeaderMap, HeaderName, HeaderValue, Uri, Version};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
+use std::borrow::Cow;
+use std::net::IpAddr;
 
 /// Headers that concern one connection only. hyper handles `Transfer-Encoding`.
 const HOP_BY_HOP: [&str; 6] = [
@@ -14,6 +18,26 @@ const HOP_BY_HOP: [&str; 6] = [
     "te",
     "upgrade",
 ];
+
+/// An [`Origin`], parsed once for all requests of a connection.
+#[derive(Clone)]
+pub(crate) struct Source {
+    /// What it counts as for limits.
+    pub(crate) ip: Option<IpAddr>,
+    address: Option<HeaderValue>,
+    scheme: HeaderValue,
+}
+
+impl Source {
+    pub(crate) fn new(origin: &Origin) -> Self {
+        let (host, _) = origin.peer.rsplit_once(':').unwrap_or_default();
+        Source {
+            ip: client_of(&origin.peer),
+            address: HeaderValue::from_str(host.trim_matches(['[', ']'])).ok(),
+            scheme: HeaderValue::from_static(if origin.is_tls { "https" } else { "http" }),
+        }
+    }
+}
 
 /// The host that a request names. None if there is none, or more than one.
 pub(crate) fn authority(head: &Parts) -> Option<Authority> {
@@ -28,7 +52,11 @@ pub(crate) fn authority(head: &Parts) -> Option<Authority> {
 
 /// The path as a task may understand it: decoded, without empty segments. None if it has `.` or
 /// `..`, with which a request could leave the prefix of its route.
-pub(crate) fn route_path(path: &str) -> Option<String> {
+pub(crate) fn route_path(path: &str) -> Option<Cow<'_, str>> {
+    let is_special = |pair: &[u8]| matches!(pair, [_, b'%' | b'\\'] | [b'/', b'/' | b'.']);
+    if path.starts_with('/') && !path.as_bytes().windows(2).any(is_special) {
+        return Some(path.trim_end_matches('/').into());
+    }
     let decoded = percent_encoding::percent_decode_str(path.strip_prefix('/')?).decode_utf8_lossy();
     let mut plain = String::new();
     for segment in decoded
@@ -40,7 +68,7 @@ pub(crate) fn route_path(path: &str) -> Option<String> {
         }
         plain.extend(["/", segment]);
     }
-    Some(plain)
+    Some(plain.into())
 }
 
 /// Removes the headers that concern one connection. Only an upgrade to WebSocket stays: after one
@@ -50,8 +78,10 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) -> bool {
         .get_all(CONNECTION)
         .iter()
         .flat_map(HeaderValue::to_str);
-    let names = lists.flat_map(|list| list.split(','));
-    let names: Vec<HeaderName> = names.flat_map(|name| name.trim().parse()).collect();
+    let options = lists.flat_map(|list| list.split(',')).map(str::trim);
+    // The usual option is in `HOP_BY_HOP`, and parsing it would allocate.
+    let options = options.filter(|option| !option.eq_ignore_ascii_case("keep-alive"));
+    let names: Vec<HeaderName> = options.flat_map(|option| option.parse()).collect();
     let is_websocket = names.contains(&UPGRADE)
         && headers
             .get(UPGRADE)
@@ -59,9 +89,10 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) -> bool {
     if headers.contains_key(TRANSFER_ENCODING) {
         headers.remove(CONTENT_LENGTH);
     }
-    for name in names.iter().map(HeaderName::as_str).chain(HOP_BY_HOP) {
+    for name in names {
         headers.remove(name);
     }
+    remove_if(headers, |name| HOP_BY_HOP.contains(&name));
     if is_websocket {
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
         headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
@@ -69,26 +100,50 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) -> bool {
     is_websocket
 }
 
+/// Whether a request without a body may use the same connection as those of other clients.
+pub(crate) fn may_share(head: &Parts) -> bool {
+    head.method == Method::GET
+        && !head.headers.contains_key(UPGRADE)
+        && !authenticates_connection(&head.headers, AUTHORIZATION)
+}
+
+/// Whether credentials or challenges have a scheme that applies to all later requests, too.
+pub(crate) fn authenticates_connection(headers: &HeaderMap, name: HeaderName) -> bool {
+    let lists = headers.get_all(name).into_iter();
+    let mut elements = lists.flat_map(|list| list.as_bytes().split(|byte| *byte == b','));
+    elements.any(|element| {
+        let start = element.trim_ascii_start().get(..4).unwrap_or_default();
+        // Negotiate, Nego2, NTLM and Kerberos.
+        ["nego", "ntlm", "kerb"]
+            .iter()
+            .any(|scheme| start.eq_ignore_ascii_case(scheme.as_bytes()))
+    })
+}
+
 /// Says who sent a request, and how. What the client claims about that is removed.
-pub(crate) fn set_origin(head: &mut Parts, host: &Authority, peer: &str, is_tls: bool) {
-    // CGI gives `_` and `-` the same meaning.
-    let is_claim = |name: &&HeaderName| {
-        let name = name.as_str().replace('_', "-");
-        name.starts_with("x-forwarded-") || matches!(&*name, "forwarded" | "x-real-ip" | "proxy")
-    };
-    let claims: Vec<HeaderName> = head.headers.keys().filter(is_claim).cloned().collect();
-    for name in claims {
-        head.headers.remove(name);
-    }
-    let (client, _) = peer.rsplit_once(':').unwrap_or_default();
+pub(crate) fn set_origin(head: &mut Parts, host: &Authority, source: &Source) {
+    let headers = &mut head.headers;
+    remove_if(headers, is_claim);
+    let sent = headers
+        .get(HOST)
+        .filter(|sent| sent.as_bytes() == host.as_str().as_bytes());
+    let host = sent
+        .cloned()
+        .or_else(|| HeaderValue::from_str(host.as_str()).ok());
     for (name, value) in [
-        ("host", host.as_str()),
-        ("x-forwarded-host", host.as_str()),
-        ("x-forwarded-for", client.trim_matches(['[', ']'])),
-        ("x-forwarded-proto", if is_tls { "https" } else { "http" }),
+        (HOST, host.clone()),
+        (const { HeaderName::from_static("x-forwarded-host") }, host),
+        (
+            const { HeaderName::from_static("x-forwarded-for") },
+            source.address.clone(),
+        ),
+        (
+            const { HeaderName::from_static("x-forwarded-proto") },
+            Some(source.scheme.clone()),
+        ),
     ] {
-        if let Ok(value) = HeaderValue::from_str(value) {
-            head.headers.insert(name, value);
+        if let Some(value) = value {
+            headers.insert(name, value);
         }
     }
     head.uri = head
@@ -98,4 +153,20 @@ pub(crate) fn set_origin(head: &mut Parts, host: &Authority, peer: &str, is_tls:
         .map(Uri::from)
         .unwrap_or_default();
     head.version = Version::HTTP_11;
+}
+
+fn is_claim(name: &str) -> bool {
+    // CGI gives `_` and `-` the same meaning.
+    if name.contains('_') {
+        return is_claim(&name.replace('_', "-"));
+    }
+    name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip" | "proxy")
+}
+
+/// One pass over the few headers of a message is cheaper than a lookup of each unwanted name.
+fn remove_if(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
+    let unwanted = headers.keys().filter(|name| is_unwanted(name.as_str()));
+    for name in Vec::from_iter(unwanted.cloned()) {
+        headers.remove(name);
+    }
 }

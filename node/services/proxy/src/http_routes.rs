@@ -2,13 +2,14 @@
 //! safe.
 //!
 //! A connection of a client has at most one connection to a task. It is used again for the next
-//! request with the same destination, unless the task was taken out meanwhile.
+//! request with the same destination, unless the task was taken out meanwhile. When the client
+//! leaves, another one may get it ([`crate::upstream`]).
 
-use crate::addresses::client_of;
 use crate::admission::{Admitted, Refused};
 use crate::balancer::{self, Origin};
 use crate::callers::Caller;
 use crate::connection::{self, ConnectionGuard};
+use crate::http_headers::Source;
 use crate::listener::{CLOSING_IDLE_MAX, Proxy, Shared};
 use crate::measured::Measured;
 use crate::metered::Metered;
@@ -17,19 +18,19 @@ use crate::outlier::Sample;
 use crate::pool::Target;
 use crate::response_time::{AskOnDrop, ResponseTime};
 use crate::retry::{Failure, Tries};
-use crate::{Stage, acme, http_headers, http2_routes, probe, tls};
+use crate::upstream::Upstream;
+use crate::{Stage, Table, acme, http_headers, http2_routes, probe, tls};
 use ::tls::first_bytes::FirstBytes;
 use base::sync::lock;
 use base::types::{ServiceId, TaskId};
 use bytes::Bytes;
-use http::header::CONNECTION;
+use http::header::{CONNECTION, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderValue, Request, Response, StatusCode, Version};
 use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Empty, Full};
 use hyper::body::{Body as _, Incoming};
-use hyper::client::conn::http1::SendRequest;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use rand_chacha::rand_core::RngCore;
@@ -44,7 +45,7 @@ use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio::io::{AsyncBufReadExt, BufReader};
 
 /// Time for a client to send its handshake, its next head, or a small body.
 pub(crate) const READ_MAX: Duration = Duration::from_secs(30);
@@ -52,8 +53,10 @@ pub(crate) const READ_MAX: Duration = Duration::from_secs(30);
 const REUSE_MAX: Duration = Duration::from_millis(100);
 /// Maximum size of a head, and of a body that is kept for retries.
 pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 10;
+/// Enough for the first request of most connections.
+const FIRST_READ_BYTES: usize = 1 << 10;
 
-type Body = BoxBody<Bytes, hyper::Error>;
+pub(crate) type Body = BoxBody<Bytes, hyper::Error>;
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 /// A service and its target.
 pub(crate) type Destination = (ServiceId, u16);
@@ -95,7 +98,9 @@ pub(crate) const SILENT: Refusal = (
 pub(crate) struct Client {
     pub(crate) proxy: Proxy,
     port: u16,
-    peer: String,
+    origin: Origin,
+    /// That of its requests, unless it is a load balancer.
+    source: Source,
     caller: Caller,
     /// The secret with the certificate of this connection.
     certificate: Option<String>,
@@ -110,17 +115,6 @@ struct State {
     spare: Option<Upstream>,
     /// Both sides of a WebSocket.
     upgrade: Option<(OnUpgrade, OnUpgrade, Option<Admitted>)>,
-}
-
-/// A connection to a task. Dropping it closes it.
-struct Upstream {
-    destination: Destination,
-    sender: SendRequest<Body>,
-    place: Arc<ConnectionGuard>,
-    /// Time without a byte after which it is closed, unless a request waits for its response.
-    idle_max: Option<Duration>,
-    is_waiting: Arc<AtomicBool>,
-    _close: DropGuard,
 }
 
 /// The body of a request.
@@ -141,14 +135,14 @@ pub(crate) struct Call {
     /// Whether a task has responded with a status below 500.
     pub(crate) is_served: bool,
     class: Class,
-    origin: Origin,
+    source: Source,
     /// Its place within the limits of the service.
     admitted: Option<Admitted>,
 }
 
 impl Call {
     pub(crate) fn set_origin(&self, head: &mut Parts, host: &Authority) {
-        http_headers::set_origin(head, host, &self.origin.peer, self.origin.is_tls);
+        http_headers::set_origin(head, host, &self.source);
     }
 
     /// The limit of the service for the time until a response begins.
@@ -182,22 +176,28 @@ pub(crate) async fn serve(
         stream: accepted.stream,
         count: move |_, _| mark.store(true, Ordering::Relaxed),
     });
+    let (clock, idle_max) = (proxy.clock.clone(), proxy.limits.idle_max);
     let idle = async {
         while moved.swap(false, Ordering::Relaxed) {
-            proxy.clock.sleep(proxy.limits.idle_max).await;
+            clock.sleep(idle_max).await;
         }
     };
+    let origin = Origin {
+        peer: accepted.peer,
+        is_tls,
+    };
     let client = Client {
-        proxy: proxy.clone(),
+        proxy,
         port,
         caller,
-        peer: accepted.peer,
+        source: Source::new(&origin),
+        origin,
         certificate: None,
         state: Mutex::default(),
     };
     tokio::select! {
         biased; // Data before the end of the idle time.
-        ended = client.run(stream, is_tls) => if let Err(error) = ended {
+        ended = client.run(stream) => if let Err(error) = ended {
             tracing::debug!(port, %error, "an HTTP connection has failed");
         },
         () = idle => {}
@@ -206,16 +206,14 @@ pub(crate) async fn serve(
 }
 
 impl Client {
-    async fn run(mut self, mut stream: Stream, is_tls: bool) -> Result<(), Error> {
+    async fn run(mut self, mut stream: Stream) -> Result<(), Error> {
         let clock = self.proxy.clock.clone();
-        if is_tls {
-            let handshake = tls::accept(&self.proxy, self.port, stream);
+        if self.origin.is_tls {
+            let handshake = Box::pin(tls::accept(&self.proxy, self.port, stream));
             let (secured, secret) = clock.timeout(READ_MAX, handshake).await??;
             (stream, self.certificate) = (secured, Some(secret));
         }
-        let stream = clock.timeout(READ_MAX, FirstBytes::read(stream)).await??;
-        let is_http2 = stream.is_http2();
-        let stream: Stream = Box::new(stream);
+        let (stream, is_http2) = clock.timeout(READ_MAX, detect_http2(stream)).await??;
         if is_http2 {
             return Box::pin(http2_routes::serve(self, stream)).await;
         }
@@ -232,10 +230,10 @@ impl Client {
             .preserve_header_case(true)
             .auto_date_header(false)
             .serve_connection(TokioIo::new(stream), service);
-        let (mut serving, proxy) = (Box::pin(serving.with_upgrades()), client.proxy.clone());
+        let (mut serving, closed) = (Box::pin(serving.with_upgrades()), Arc::clone(&client));
         let mut closing = Box::pin(futures::FutureExt::fuse(async move {
-            proxy.closing().await;
-            proxy.clock.sleep(CLOSING_IDLE_MAX).await;
+            closed.proxy.closing().await;
+            closed.proxy.clock.sleep(CLOSING_IDLE_MAX).await;
         }));
         let serving: BoxFuture<'static, hyper::Result<()>> = Box::pin(poll_fn(move |context| {
             if closing.as_mut().poll(context).is_ready() {
@@ -245,14 +243,18 @@ impl Client {
         }));
         serving.await?;
         let upgrade = lock(&client.state).upgrade.take();
-        let upstream = lock(&client.state).upstream.take();
-        if let Some(((near, far, _admitted), upstream)) = upgrade.zip(upstream) {
+        let Some(upstream) = lock(&client.state).upstream.take() else {
+            return Ok(());
+        };
+        if let Some((near, far, _admitted)) = upgrade {
             let (mut near, mut far) = (TokioIo::new(near.await?), TokioIo::new(far.await?));
             tokio::select! {
                 biased; // Data before the end of the idle time.
                 copied = tokio::io::copy_bidirectional(&mut near, &mut far) => drop(copied?),
                 () = connection::silent(&upstream.place, upstream.idle_max) => {}
             }
+        } else {
+            client.proxy.idle_upstreams.offer(&client.proxy, upstream);
         }
         Ok(())
     }
@@ -304,6 +306,9 @@ impl Client {
 
     async fn read_if_small(&self, body: Incoming) -> Result<Payload, Refusal> {
         let size = body.size_hint().exact();
+        if size == Some(0) {
+            return Ok(Payload::Whole(Bytes::new()));
+        }
         if size.is_none_or(|size| size > BUFFER_BYTES_MAX as u64) {
             return Ok(Payload::Stream(body));
         }
@@ -315,7 +320,8 @@ impl Client {
     /// Finds the service of a request.
     pub(crate) fn begin(&self, head: &Parts) -> Result<(Authority, Call), Refusal> {
         let host = http_headers::authority(head).ok_or(BAD_HOST)?;
-        let (destination, class, feature) = self.route(host.host(), head.uri.path())?;
+        let table = self.proxy.table();
+        let (destination, class, feature) = self.route(&table, host.host(), head.uri.path())?;
         let shared = self.proxy.service(destination.0).ok_or(NO_ROUTE)?;
         let measured = Measured::begin(&shared, &self.proxy.clock, self.caller, feature.as_ref());
         let measured = measured.map_err(|why| match why {
@@ -323,9 +329,13 @@ impl Client {
             SwitchedOff::Feature => FEATURE_OFF,
         })?;
         let traffic = *shared.pool().limits();
-        let origin = Origin {
-            peer: self.peer.clone(),
-            is_tls: self.certificate.is_some(),
+        let source = match table.balancer {
+            Some(_) => Source::new(&balancer::resolve(
+                &table,
+                self.origin.clone(),
+                &head.headers,
+            )),
+            None => self.source.clone(),
         };
         // Counts also if the client gives up, and this value is dropped.
         let call = Call {
@@ -336,7 +346,7 @@ impl Client {
             measured,
             is_served: false,
             class,
-            origin: balancer::resolve(&self.proxy.table(), origin, &head.headers),
+            source,
             admitted: None,
         };
         Ok((host, call))
@@ -346,7 +356,7 @@ impl Client {
     pub(crate) async fn admit(&self, call: &mut Call) -> Result<(), Refusal> {
         let (clock, limits) = (&self.proxy.clock, &self.proxy.limits);
         let queue_max = limits.queue_max(&call.traffic.timeouts);
-        let (admission, from) = (&call.shared.admission, client_of(&call.origin.peer));
+        let (admission, from) = (&call.shared.admission, call.source.ip);
         let entered = admission
             .enter_from(from, clock, call.class, queue_max)
             .await;
@@ -359,12 +369,12 @@ impl Client {
 
     fn route(
         &self,
+        table: &Table,
         host: &str,
         path: &str,
     ) -> Result<(Destination, Class, Option<Feature>), Refusal> {
         let host = host.trim_end_matches('.').to_ascii_lowercase();
         let path = http_headers::route_path(path).ok_or(BAD_PATH)?;
-        let table = self.proxy.table();
         let (service, route) = table.route(self.port, &host, &path).ok_or(NO_ROUTE)?;
         let class = route.class.unwrap_or_else(|| table.class_of(self.caller));
         // A service gets no requests under a certificate that it has no right to.
@@ -385,6 +395,8 @@ impl Client {
     ) -> Result<Response<Incoming>, Refusal> {
         let is_whole = matches!(body, Payload::Whole(_));
         let is_safe = is_whole && head.method.is_safe();
+        let may_share = matches!(&body, Payload::Whole(bytes) if bytes.is_empty())
+            && http_headers::may_share(&head);
         let time = Arc::new(ResponseTime::new(&self.proxy.clock));
         let (mut unsent, copy) = match body {
             Payload::Whole(bytes) if head.method.is_idempotent() => {
@@ -408,12 +420,22 @@ impl Client {
         let response_max = response_max.unwrap_or(self.proxy.limits.response_max);
         let pause_max = response_max.max(self.proxy.limits.quiet_max);
         let (mut failed, mut tries) = (BTreeSet::new(), Tries::default());
+        // Only for the first try, and not if the service forbids sending a request twice.
+        let mut may_take_idle = may_share && tries.has_next(call.traffic.retry.as_ref());
         loop {
             let request = unsent.take().or_else(|| Some(copy.clone()?.map(full)));
             let request = request.ok_or(FAILED)?;
-            let mut upstream = match self.reuse(&call.shared, call.destination).await {
+            let own = self.reuse(call).await;
+            let idle = if std::mem::take(&mut may_take_idle) && own.is_none() {
+                self.proxy.idle_upstreams.take(call, self.proxy.clock.now())
+            } else {
+                None
+            };
+            let is_shared = idle.is_some();
+            let mut upstream = match own.or(idle) {
                 Some(upstream) => upstream,
-                None => self.connect(call, failed.clone()).await?,
+                // Boxed, because this future is moved for each request.
+                None => Box::pin(self.connect(call, failed.clone())).await?,
             };
             if is_whole {
                 time.ask();
@@ -432,12 +454,25 @@ impl Client {
                 }
                 () = time.passed(Some(response_max)) => None,
                 // The client may be the silent one, so the task is not blamed.
-                () = stalled(&upstream.place, &time, pause_max) => return Err(BAD_BODY),
+                () = stalled(&upstream.place, &time, pause_max), if !is_whole => return Err(BAD_BODY),
             };
             upstream.is_waiting.store(false, Ordering::Relaxed);
             let place = &upstream.place;
             let (result, failure) = match result {
+                // The task may have closed the idle connection, which some announce with 408. That
+                // is no failure of the task, and costs the request no try.
+                Some(Err(_)) if is_shared => continue,
+                Some(Ok(response))
+                    if is_shared && response.status() == StatusCode::REQUEST_TIMEOUT =>
+                {
+                    continue;
+                }
                 Some(Ok(response)) => {
+                    upstream.is_private |= !may_share
+                        || http_headers::authenticates_connection(
+                            response.headers(),
+                            WWW_AUTHENTICATE,
+                        );
                     let status = response.status();
                     call.measured.responded(status.is_server_error());
                     place.record(call.caller, time.sample(status.is_server_error()));
@@ -496,20 +531,24 @@ impl Client {
 
     /// The connection of the last request, if it can serve this one. If it is the turn of the other
     /// version, the connection that was last used for that one.
-    async fn reuse(&self, shared: &Shared, destination: Destination) -> Option<Upstream> {
+    async fn reuse(&self, call: &Call) -> Option<Upstream> {
+        let (shared, destination) = (&call.shared, call.destination);
         let fits = |upstream: &Upstream| {
             let (task, now) = (upstream.place.choice.task, self.proxy.clock.now());
             upstream.destination == destination && shared.pool().may_reuse(task, now)
         };
-        let divides = shared.pool().limits().current_percent.is_some();
-        lock(&self.state)
-            .spare
-            .take_if(|upstream| !divides || !fits(upstream));
-        let mut next = lock(&self.state).upstream.take();
+        let divides = call.traffic.current_percent.is_some();
+        let mut next = {
+            let mut state = lock(&self.state);
+            state.spare.take_if(|upstream| !divides || !fits(upstream));
+            state.upstream.take()
+        };
         for _ in 0..2 {
             let mut upstream = next.filter(fits)?;
-            let ready = self.proxy.clock.timeout(REUSE_MAX, upstream.sender.ready());
-            ready.await.ok()?.ok()?;
+            if !upstream.sender.is_ready() {
+                let ready = self.proxy.clock.timeout(REUSE_MAX, upstream.sender.ready());
+                ready.await.ok()?.ok()?;
+            }
             let task = upstream.place.choice.task;
             if shared.pool().takes_turn(task, destination.1) {
                 shared.pool().budget.earn();
@@ -544,48 +583,20 @@ impl Client {
 
     async fn connect(&self, call: &Call, failed: BTreeSet<TaskId>) -> Result<Upstream, Refusal> {
         let (place, stream) = self.open(call, failed).await?;
-        let (sender, driver) = hyper::client::conn::http1::Builder::new()
-            .max_buf_size(BUFFER_BYTES_MAX)
-            .preserve_header_case(true)
-            .handshake(TokioIo::new(stream))
-            .await
-            .map_err(|_| FAILED)?;
-        let driver: BoxFuture<'static, hyper::Result<()>> = Box::pin(driver.with_upgrades());
-        let closed = CancellationToken::new();
-        let _close = closed.clone().drop_guard();
-        let (idle_max, is_waiting) = (call.idle_max(), Arc::new(AtomicBool::new(true)));
-        let idle = idle_upstream(Arc::clone(&place), idle_max, Arc::clone(&is_waiting));
-        self.proxy.tasks.spawn(async move {
-            // Whoever waits for a response gets the error.
-            tokio::select! {
-                biased; // Data before the end of the idle time.
-                _ = closed.run_until_cancelled(driver) => {}
-                () = idle => {}
-            }
-        });
-        Ok(Upstream {
-            destination: call.destination,
-            sender,
-            place,
-            idle_max,
-            is_waiting,
-            _close,
-        })
+        let started = Upstream::start(&self.proxy, call, place, stream).await;
+        started.map_err(|_| FAILED)
     }
 }
 
-/// Completes when a connection to a task is silent, and no request waits for its response.
-async fn idle_upstream(
-    place: Arc<ConnectionGuard>,
-    longest: Option<Duration>,
-    is_waiting: Arc<AtomicBool>,
-) {
-    loop {
-        connection::silent(&place, longest).await;
-        if !is_waiting.load(Ordering::Relaxed) {
-            return;
-        }
+/// Waits for the first bytes. The buffer saves a system call for the rest of the request.
+async fn detect_http2(stream: Stream) -> std::io::Result<(Stream, bool)> {
+    let mut stream = BufReader::with_capacity(FIRST_READ_BYTES, stream);
+    if !matches!(stream.fill_buf().await?, [b'P'] | [b'P', b'R', ..]) {
+        return Ok((Box::new(stream) as Stream, false));
     }
+    let stream = FirstBytes::read(Box::new(stream)).await?;
+    let is_http2 = stream.is_http2();
+    Ok((Box::new(stream) as Stream, is_http2))
 }
 
 /// Completes when the body of a request is incomplete, and nothing was forwarded for `longest`.
@@ -602,6 +613,12 @@ fn is_unavailable(status: StatusCode) -> bool {
 }
 
 fn full(bytes: Bytes) -> Body {
+    if bytes.is_empty() {
+        // Its box needs no allocation.
+        return Empty::<Bytes>::new()
+            .map_err(|never| match never {})
+            .boxed();
+    }
     Full::new(bytes).map_err(|never| match never {}).boxed()
 }
 

@@ -27,6 +27,10 @@
 //! `tls` with `acme`. [`tunnel`] leads to the containers of other workers. `routing` checks which
 //! tasks an alias leads to.
 //!
+//! `upstream` shares idle HTTP/1 connections between clients.
+//!
+//! [`forwarding`] decides which names bypass the proxy.
+//!
 //! `balancer` and [`proxy_protocol`] serve an external load balancer.
 //!
 //! `measured` follows each call for [`outcomes`]: whether the policy of its service lets it in, its
@@ -46,6 +50,8 @@ pub mod breaker;
 mod builtin;
 pub mod callers;
 mod connection;
+mod copy;
+pub mod forwarding;
 pub mod gate;
 mod http2_routes;
 mod http_headers;
@@ -70,6 +76,7 @@ mod sliding;
 pub mod table;
 mod tls;
 pub mod tunnel;
+mod upstream;
 
 pub use addresses::{Addresses, Counted};
 pub use connection::allowed_ips;

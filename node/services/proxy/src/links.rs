@@ -38,7 +38,7 @@ const WITNESSES_MAX: usize = 3;
 /// For single connections that a live peer has forgotten.
 pub const KEEPALIVE: Duration = Duration::from_secs(60);
 /// The error of a connection on a lost link.
-const LOST: ErrorKind = ErrorKind::HostUnreachable;
+pub(crate) const LOST: ErrorKind = ErrorKind::HostUnreachable;
 
 /// Whether an error, or one of its causes, is that of a lost link.
 pub(crate) fn is_lost(error: &(dyn Error + 'static)) -> bool {

@@ -12,6 +12,7 @@ use crate::relay::{Relays, Remote};
 use crate::routing::{self, Passing};
 use crate::table::{Frontend, Named, Service, Stage, Table};
 use crate::tunnel::{Request, Tunnels};
+use crate::upstream::IdleUpstreams;
 use crate::{balancer, connection, http_routes, proxy_protocol};
 use api_types::traffic::ServiceTraffic;
 use base::sync::lock;
@@ -22,7 +23,7 @@ use rt::{Clock, Env, Instant, Net, Stream, TaskGroup};
 use service::names::RoutingCheck;
 use service::spec::Timeouts;
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -32,8 +33,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 /// Pause before the next attempt to listen on a port that another program uses.
 const LISTEN_PAUSE: Duration = Duration::from_millis(1_000);
 
-/// Maximum number of connections, however many file descriptors there are. Each one needs 32 KiB
-/// for buffers.
+/// Maximum number of connections, however many file descriptors there are. Each one needs 16 KiB
+/// for buffers, and up to 128 KiB for bulk data.
 const CONNECTIONS_MAX: usize = 16_384;
 
 /// [`Limits::idle_max`] between services: pools keep connections to databases for hours.
@@ -197,6 +198,7 @@ pub struct Proxy {
     callers: Addresses,
     problems: Problems,
     services: Services,
+    pub(crate) idle_upstreams: IdleUpstreams,
     /// Cancelled when no more tables follow.
     pub(crate) draining: CancellationToken,
     /// Whether the stage is [`Stage::Closing`]. Waiting for it does not wake with each table.
@@ -220,7 +222,7 @@ impl Proxy {
             manager_probes: Arc::default(),
             net: env.net.clone(),
             listeners: env.net.clone(),
-            tunnels: Tunnels::new(env.clock.clone()),
+            tunnels: Tunnels::new(env.clock.clone(), tasks),
             tasks: tasks.clone(),
             table,
             host,
@@ -231,6 +233,7 @@ impl Proxy {
             limits,
             problems: Arc::default(),
             services: Arc::default(),
+            idle_upstreams: IdleUpstreams::default(),
             draining: CancellationToken::new(),
             is_closing: watch::Sender::default(),
             connections: watch::Sender::default(),
@@ -344,6 +347,20 @@ impl Proxy {
         });
     }
 
+    /// Counts a connection that the kernel has forwarded, and that its container has accepted.
+    pub fn count_forwarded(&self, from: Ipv4Addr, to: Ipv4Addr) {
+        let table = self.table();
+        let Some(shared) = table.caller(to.into()).and_then(|id| self.service(id)) else {
+            return;
+        };
+        let caller = table.caller(from.into());
+        shared.callers().begin(caller);
+        shared.callers().end(caller, false, self.clock.now());
+        if let Some(attempt) = table.attempts.get(&to) {
+            shared.pool().connected(attempt.task, Duration::ZERO);
+        }
+    }
+
     pub(crate) fn service(&self, id: ServiceId) -> Option<Arc<Shared>> {
         lock(&self.services).get(&id).cloned()
     }
@@ -375,6 +392,7 @@ impl Proxy {
             let shared = services.entry(*id).or_default();
             shared.update(service, self.clock.now());
         }
+        self.tunnels.trust.follow(table);
         self.table.send_replace(Arc::clone(table));
         let is_closing = table.stage == Stage::Closing;
         self.is_closing
@@ -430,12 +448,13 @@ impl Proxy {
 
     /// Starts to serve a connection, unless its client has too many.
     fn accept(&self, frontend: Frontend, port: u16, mut accepted: Accepted) {
-        let (this, table) = (self.clone(), self.table());
+        let table = self.table();
         // Not from the header: a client of a load balancer may have the address of a container.
         let caller = table.caller_at(&accepted.peer);
         if !frontend.is_public() || !balancer::sends_header(&table, &accepted.peer, port) {
             return self.spawn_handler(frontend, caller, accepted);
         }
+        let this = self.clone();
         self.tasks.spawn_unfinished(async move {
             let reading = proxy_protocol::read(&mut accepted.stream);
             let Ok(Ok(client)) = this.clock.timeout(balancer::HEADER_TIMEOUT, reading).await else {
@@ -463,7 +482,7 @@ impl Proxy {
             return self.log_rejected(&accepted.peer, why);
         }
         let open = frontend.is_public().then(|| self.connections.subscribe());
-        let handling = self.clone().handle(frontend, caller, accepted);
+        let handling = Box::pin(self.clone().handle(frontend, caller, accepted));
         self.tasks.spawn_unfinished(async move {
             handling.await;
             drop((count, open));

@@ -82,15 +82,17 @@ impl Outcomes {
         let counts = self.tasks.entry(task).or_default();
         counts.task = task;
         counts.attempts += Tally::of(is_error);
-        counts.latency += latency.map(Histogram::of).unwrap_or_default();
+        if let Some(latency) = latency {
+            counts.latency.record(latency);
+        }
     }
 
     /// A call has ended for its caller. It has a `latency` if a task has responded.
     pub(crate) fn end(&mut self, is_error: bool, latency: Option<Duration>, now: Instant) {
         self.ended += Tally::of(is_error);
-        if let Some(sample) = latency.map(Histogram::of) {
-            self.latency += sample;
-            self.recent_latency.add(sample, RECENT, now);
+        if let Some(latency) = latency {
+            self.latency.record(latency);
+            self.recent_latency.current(RECENT, now).record(latency);
         }
         let (Some(slo), Some(budget)) = (self.policy.slo, &mut self.budget) else {
             return;

@@ -2,7 +2,7 @@
 //!
 //! In this order: tasks whose last connections have not failed; tasks that are not ejected; the
 //! version whose turn it is, if the service divides its traffic; tasks of this machine, unless they
-//! are slow; the task with fewest connections; the one whose last turn was longest ago.
+//! are slow; the task with fewest connections in use; the one whose last turn was longest ago.
 
 use crate::breaker::{Breaker, Outcome, State};
 use crate::outlier::{Outliers, Reason, Sample};
@@ -82,6 +82,8 @@ struct Member {
     /// Open connections include those that are being opened. Errors are connections and requests
     /// with [`Outcome::Failure`] or [`Outcome::Doubtful`].
     counts: TaskTraffic,
+    /// Open connections without a client.
+    idle: u64,
 }
 
 impl Member {
@@ -228,6 +230,55 @@ impl Pool {
         tried: &BTreeSet<TaskId>,
         now: Instant,
     ) -> Result<Choice, Nobody> {
+        let choice = self.best(target, tried, now)?;
+        let rules = self.limits.breaker.unwrap_or(LAST_CHOICE);
+        self.turn += 1;
+        let member = self.members.entry(choice.task).or_default();
+        member.chosen = self.turn;
+        member.counts.open += 1;
+        let epoch = member.breaker.begin(&rules, now);
+        Ok(Choice { epoch, ..choice })
+    }
+
+    /// Asks `find` for an idle connection to the task whose turn it is, and counts it as in use.
+    /// Without one, the turn is left to [`Pool::choose`].
+    pub fn choose_idle<T>(
+        &mut self,
+        port: u16,
+        now: Instant,
+        find: impl FnOnce(TaskId) -> Option<T>,
+    ) -> Option<T> {
+        let before = self.share;
+        if let Ok(Choice { task, .. }) = self.best(Target::any(port), &BTreeSet::new(), now)
+            && self.may_reuse(task, now)
+            && let Some(found) = find(task)
+        {
+            self.turn += 1;
+            self.members.entry(task).or_default().chosen = self.turn;
+            self.set_idle(task, false);
+            self.budget.earn();
+            return Some(found);
+        }
+        self.share = before;
+        None
+    }
+
+    /// A connection to `task` has become idle, or no longer is.
+    pub fn set_idle(&mut self, task: TaskId, is_idle: bool) {
+        if let Some(member) = self.members.get_mut(&task) {
+            member.idle = member
+                .idle
+                .saturating_add_signed(if is_idle { 1 } else { -1 });
+        }
+    }
+
+    /// Changes nothing but the turn of the versions.
+    fn best(
+        &mut self,
+        target: Target,
+        tried: &BTreeSet<TaskId>,
+        now: Instant,
+    ) -> Result<Choice, Nobody> {
         if self.is_closed {
             return Err(Nobody::Broken);
         }
@@ -260,7 +311,7 @@ impl Pool {
                 self.outliers.is_ejected(*task, now),
                 !is_turn,
                 !backend.is_local || self.outliers.is_slow(*task, now),
-                member.counts.open,
+                member.counts.open.saturating_sub(member.idle),
                 member.chosen,
             );
             if best.as_ref().is_none_or(|(least, ..)| order < *least) {
@@ -271,17 +322,11 @@ impl Pool {
         if best.is_none() && !has_stopped && !has_tried {
             best = self.choose_starting(target, tried, now);
         }
-        let choice = best.ok_or(if has_stopped && !has_tried {
+        best.ok_or(if has_stopped && !has_tried {
             Nobody::Broken
         } else {
             Nobody::Wait
-        })?;
-        self.turn += 1;
-        let member = self.members.entry(choice.task).or_default();
-        member.chosen = self.turn;
-        member.counts.open += 1;
-        let epoch = member.breaker.begin(&rules, now);
-        Ok(Choice { epoch, ..choice })
+        })
     }
 
     fn choose_starting(
@@ -561,6 +606,24 @@ mod tests {
         assert_eq!(next(&mut pool, &[1, 2, 3]), Err(Nobody::Wait));
         let other_port = pool.choose(Target::any(81), &BTreeSet::new(), NOW);
         assert_eq!(other_port, Err(Nobody::Wait));
+    }
+
+    #[test]
+    fn idle_connections_neither_attract_nor_repel_requests() {
+        let mut pool = Pool::default();
+        pool.update(&service(&[(1, true, 2), (2, true, 2)]));
+        for _ in 0..3 {
+            assert_eq!(next(&mut pool, &[2]), Ok(1));
+            pool.set_idle(TaskId(1), true);
+        }
+        let find = |task: TaskId| (task.0 == 1).then_some(1);
+        for _ in 0..2 {
+            assert_eq!(pool.choose_idle(80, NOW, find), None);
+            assert_eq!(next(&mut pool, &[]), Ok(2));
+            assert_eq!(pool.choose_idle(80, NOW, find), Some(1));
+        }
+        pool.update(&service(&[]));
+        assert_eq!(pool.choose_idle(80, NOW, find), None);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use rand_chacha::rand_core::RngCore;
 use rt::net::{BoxFuture, IpFilter};
-use rt::{Clock, Env, Net, Stream, TaskGroup};
+use rt::{Clock, Env, Instant, Net, Stream, TaskGroup};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -42,12 +42,18 @@ const REPAIR_CHECK: Duration = Duration::from_secs(1);
 /// For each worker behind a cut link, the relay that reached it last.
 pub(crate) type Relays = Arc<Mutex<BTreeMap<WorkerId, WorkerId>>>;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Path {
+    Direct,
+    Relayed,
+}
+
 /// A tunnel port of another worker.
 #[derive(Clone)]
 pub(crate) struct Remote {
     proxy: Arc<Proxy>,
     pub(crate) worker: WorkerId,
-    address: String,
+    pub(crate) address: String,
     port: u16,
 }
 
@@ -61,17 +67,25 @@ impl Remote {
         }
     }
 
-    /// Connects on any path. This may take any time.
-    pub(crate) fn dial(self) -> BoxFuture<'static, io::Result<Stream>> {
+    /// Whether only a relay has reached its worker lately.
+    pub(crate) fn is_cut(&self) -> bool {
+        lock(&self.proxy.relays).contains_key(&self.worker)
+    }
+
+    /// Connects on any path, for a caller that has waited since `began`. This may take any time.
+    pub(crate) fn dial(self, began: Instant) -> BoxFuture<'static, io::Result<(Stream, Path)>> {
         Box::pin(async move {
             let direct = tokio::select! {
                 biased; // The direct path first.
                 direct = self.direct() => direct,
-                Some(stream) = self.relayed() => return Ok(stream),
+                Some(dialed) = self.relayed(began) => return Ok(dialed),
             };
             match direct {
-                Err(error) if is_silence(&error) => Box::pin(self.any_relay()).await.ok_or(error),
-                answered => answered,
+                Err(error) if is_silence(&error) => {
+                    let relayed = Box::pin(self.any_relay()).await.ok_or(error)?;
+                    Ok((relayed, Path::Relayed))
+                }
+                answered => Ok((answered?, Path::Direct)),
             }
         })
     }
@@ -81,20 +95,20 @@ impl Remote {
         self.proxy.tunnels().observe(&self.address, dialing).await
     }
 
-    async fn relayed(&self) -> Option<Stream> {
+    async fn relayed(&self, began: Instant) -> Option<(Stream, Path)> {
         let proxy = &self.proxy;
-        let is_cut = lock(&proxy.relays).contains_key(&self.worker);
+        let is_cut = self.is_cut();
         // The second case is for services whose connect timeout is shorter than the delay.
         if !is_cut && proxy.tunnels().unreached_for(&self.address) < NEXT_PATH_DELAY {
-            proxy.clock.sleep(NEXT_PATH_DELAY).await;
+            proxy.clock.sleep_until(began.plus(NEXT_PATH_DELAY)).await;
         }
         let relayed = Box::pin(self.any_relay()).await?;
         // One lost SYN must not make a connection depend on a third machine for all its life.
         if !is_cut && let Ok(Ok(direct)) = proxy.clock.timeout(NEXT_PATH_DELAY, self.direct()).await
         {
-            return Some(direct);
+            return Some((direct, Path::Direct));
         }
-        Some(relayed)
+        Some((relayed, Path::Relayed))
     }
 
     async fn any_relay(&self) -> Option<Stream> {

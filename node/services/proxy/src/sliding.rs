@@ -17,13 +17,17 @@ pub(crate) struct Sliding<T> {
 
 impl<T: AddAssign + Copy + Default> Sliding<T> {
     pub(crate) fn add(&mut self, value: T, span: Duration, now: Instant) {
-        match self.slots.back_mut() {
-            Some((began, sum)) if now.since(*began) < span / SLOTS => *sum += value,
-            _ => {
-                self.slots.retain(|(began, _)| now.since(*began) < span);
-                self.slots.push_back((now, value));
-            }
+        *self.current(span, now) += value;
+    }
+
+    /// The slot of `now`.
+    pub(crate) fn current(&mut self, span: Duration, now: Instant) -> &mut T {
+        let last = self.slots.back();
+        if last.is_none_or(|(began, _)| now.since(*began) >= span / SLOTS) {
+            self.slots.retain(|(began, _)| now.since(*began) < span);
+            self.slots.push_back((now, T::default()));
         }
+        &mut self.slots.back_mut().expect("there is a slot").1
     }
 
     pub(crate) fn sum(&self, span: Duration, now: Instant) -> T {

@@ -1,6 +1,7 @@
 //! What the proxy knows: services with their names, ports and routes, and the tasks behind them.
 
 use crate::callers::Caller;
+use crate::forwarding::Attempt;
 use crate::tls::Certificate;
 use crate::tunnel::Access;
 use base::types::{ServiceId, TaskId, WorkerId};
@@ -34,6 +35,9 @@ pub struct Table {
     pub upstreams: BTreeMap<u16, (ServiceId, Named)>,
     /// The service of each container of this machine, by its address.
     pub containers: BTreeMap<IpAddr, ServiceId>,
+    /// Those of the containers that may still respond, also while they start or drain.
+    #[serde(default)]
+    pub attempts: BTreeMap<Ipv4Addr, Attempt>,
     /// The classes of this machine's tasks, for callers without ports: `services` lacks those.
     pub classes: BTreeMap<ServiceId, Class>,
     /// Certificates of routes, by secret.

@@ -1,6 +1,6 @@
 //! `registries.toml`: mirrors, and the registries that are accessed without TLS.
 
-use oci_client::Reference;
+use crate::reference;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -40,8 +40,8 @@ impl Hosts {
     fn parse(text: &str) -> Result<Hosts, String> {
         let hosts: Hosts = toml::from_str(text).map_err(|error| error.to_string())?;
         let registry_of = |name: &str| {
-            let parsed = format!("{name}/a/b").parse::<Reference>();
-            parsed.ok().map(|reference| reference.registry().to_owned())
+            let parsed = reference::parse(&format!("{name}/a/b"));
+            parsed.map(|reference| reference.registry().to_owned())
         };
         for host in hosts.plain_http.iter().chain(hosts.mirrors.keys()) {
             if registry_of(host).as_ref() != Some(host) {
@@ -68,7 +68,7 @@ impl Hosts {
 
     /// The references of `image` at its mirrors, in the order in which to try them.
     pub(crate) fn mirrored(&self, image: &str) -> Vec<String> {
-        let Ok(reference) = image.parse::<Reference>() else {
+        let Some(reference) = reference::parse(image) else {
             return Vec::new();
         };
         let version = match reference.digest() {

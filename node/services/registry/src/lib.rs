@@ -5,10 +5,12 @@
 //! loopback addresses are accessed without TLS, as container engines do. The node verifies the
 //! responses, not this crate.
 //!
-//! Reading order: this file, the clients; [`credentials`], their credentials; `hosts`, mirrors.
+//! Reading order: this file, the clients; [`credentials`], their credentials; `hosts`, mirrors;
+//! `reference`, names of images.
 
 mod credentials;
 mod hosts;
+mod reference;
 
 use crate::credentials::Credentials;
 use crate::hosts::{Hosts, SYSTEM_FILE};
@@ -168,12 +170,9 @@ impl Registries {
 
     /// Selects client and credentials for `image`.
     fn find(&self, image: &str, hosts: &Hosts) -> Result<ImageClient, Error> {
-        let parsed = image.parse::<Reference>();
-        let reference = parsed.map_err(|error| {
+        let reference = reference::parse(image).ok_or_else(|| {
             let hint = "use host/name:tag or host/name@sha256:...";
-            Error::Refused(format!(
-                "{image:?} is not an image reference: {error}; {hint}"
-            ))
+            Error::Refused(format!("{image:?} is not an image reference: {hint}"))
         })?;
         let clients = self.clients()?;
         let registry = reference.resolve_registry();

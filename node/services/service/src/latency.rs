@@ -26,12 +26,15 @@ pub struct Histogram {
 impl Histogram {
     /// One call.
     pub fn of(latency: Duration) -> Self {
-        let mut histogram = Histogram {
-            sum_us: u64::try_from(latency.as_micros()).unwrap_or(u64::MAX),
-            ..Histogram::default()
-        };
-        histogram.buckets[BOUNDS_US.partition_point(|bound| *bound < histogram.sum_us)] = 1;
+        let mut histogram = Histogram::default();
+        histogram.record(latency);
         histogram
+    }
+
+    pub fn record(&mut self, latency: Duration) {
+        let latency_us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
+        self.buckets[BOUNDS_US.partition_point(|bound| *bound < latency_us)] += 1;
+        self.sum_us = self.sum_us.saturating_add(latency_us);
     }
 
     pub fn count(&self) -> u64 {

@@ -95,8 +95,6 @@
 //!   task stays `stopping`, and its message says so.
 //! - Each change writes the whole file: about a megabyte for 1,000 tasks. Changes that wait
 //!   together should share a write.
-//! - A process that exits while its worker is down has no exit code; with `on-failure` a finished
-//!   job runs once more. A shim process would solve this.
 //! - Local restarts are counted and reported one by one, but a report that replaces an older one
 //!   hides the steps between.
 //! - CPU and memory limits need writable cgroups; without them a task runs unlimited, with a

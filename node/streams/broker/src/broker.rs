@@ -297,10 +297,13 @@ impl Broker for ClusterBroker {
         &self,
         place: &TopicPartition,
         id: TopicId,
-        batch: ValidBatch,
-    ) -> Pending<'static, Produced> {
-        let appending = self.appender.append(place, id, batch);
-        Box::pin(async move { appending?.await })
+        batches: Vec<ValidBatch>,
+    ) -> BoxFuture<'static, ProduceResults> {
+        let count = batches.len();
+        match self.appender.append(place, id, batches) {
+            Ok(appending) => Box::pin(appending),
+            Err(code) => Box::pin(std::future::ready(vec![Err(code); count])),
+        }
     }
 
     fn read<'a>(

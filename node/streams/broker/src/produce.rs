@@ -11,7 +11,7 @@ use base::types::GroupId;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{self, join_all};
-use kafka::broker::Produced;
+use kafka::broker::{ProduceResults, Produced};
 use rt::TaskGroup;
 use rt::net::BoxFuture;
 use std::collections::BTreeMap;
@@ -54,6 +54,16 @@ struct OpenBundle {
     outcomes: future::Shared<Proposed>,
 }
 
+/// A batch in a bundle.
+struct Added {
+    /// The outcomes of the bundle; none if the previous added batch of its call is in the same one.
+    outcomes: Option<future::Shared<Proposed>>,
+    position: usize,
+    append_time_ms: Option<i64>,
+    records: u64,
+    bytes: usize,
+}
+
 impl Appender {
     pub(crate) fn start(shared: Arc<Shared>, tasks: &TaskGroup) -> Arc<Appender> {
         let appender = Arc::new(Appender {
@@ -65,50 +75,91 @@ impl Appender {
         appender
     }
 
-    /// The order of the calls is the order in the partition. The result completes when the batch is
-    /// durable on a majority.
+    /// The order of the calls is the order in the partition. The result completes when each batch
+    /// is refused, or durable on a majority.
     pub(crate) fn append(
         &self,
         place: &TopicPartition,
         id: TopicId,
-        valid: ValidBatch,
-    ) -> Result<impl Future<Output = Result<Produced, ErrorCode>> + use<>, ErrorCode> {
-        let shared = &*self.shared;
-        let led = find_writable(shared, place, id)?;
-        let (records, bytes) = (batch::count_records(&valid.bytes), valid.bytes.len());
+        batches: Vec<ValidBatch>,
+    ) -> Result<impl Future<Output = ProduceResults> + use<>, ErrorCode> {
+        let led = find_writable(&self.shared, place, id)?;
+        let batches = self.add_all(&place.topic, led.group, batches);
+        let (metrics, topic) = (self.shared.metrics.clone(), place.topic.clone());
+        Ok(async move {
+            let mut results: ProduceResults = Vec::with_capacity(batches.len());
+            let (mut outcomes, mut start) = (Err(ErrorCode::UnknownServerError), 0);
+            let (mut records, mut bytes) = (0, 0);
+            for mut added in batches {
+                if let Ok(added) = &mut added
+                    && let Some(next) = added.outcomes.take()
+                {
+                    outcomes = next.await;
+                    start = lock(&led.local.state).partition.start;
+                }
+                results.push(added.and_then(|added| {
+                    let outcomes = outcomes.as_ref().map_err(|code| *code)?;
+                    let base_offset = bundle::offset_at(outcomes, added.position)?;
+                    records += added.records;
+                    bytes += added.bytes;
+                    let append_time_ms = added.append_time_ms.unwrap_or(-1);
+                    Ok(Produced {
+                        base_offset,
+                        append_time_ms,
+                        start,
+                    })
+                }));
+            }
+            if records > 0 {
+                metrics.count_records_in(&topic, records, bytes);
+            }
+            results
+        })
+    }
+
+    fn add_all(
+        &self,
+        topic: &str,
+        group: GroupId,
+        batches: Vec<ValidBatch>,
+    ) -> Vec<Result<Added, ErrorCode>> {
+        let (shared, now_ms) = (&*self.shared, self.shared.wall_ms());
         // A bundle goes into one segment.
         let bytes_max = BUNDLE_BYTES_MAX.min(shared.knobs.stream_segment_bytes);
-        let mut open = lock(&self.open);
-        if let Entry::Occupied(bundle) = open.entry(led.group)
-            && bundle.get().bytes + bytes as u64 > bytes_max
-        {
-            bundle.remove().propose(shared, led.group);
-        }
-        let bundle = match open.entry(led.group) {
-            Entry::Occupied(bundle) => bundle.into_mut(),
-            Entry::Vacant(vacant) => {
-                let settings = settings_of(shared.control.view().streams(), &place.topic);
-                self.opened.notify_one();
-                vacant.insert(OpenBundle::new(settings.ok_or(ErrorCode::InvalidConfig)?))
+        let (mut open, mut is_first) = (lock(&self.open), true);
+        let add = |valid: ValidBatch| -> Result<Added, ErrorCode> {
+            let (records, bytes) = (batch::count_records(&valid.bytes), valid.bytes.len());
+            if let Entry::Occupied(bundle) = open.entry(group)
+                && bundle.get().bytes + bytes as u64 > bytes_max
+            {
+                bundle.remove().propose(shared, group);
             }
-        };
-        let append_time_ms = check(&valid, &bundle.settings, shared.wall_ms())?;
-        let appended = bundle.add(valid.bytes, append_time_ms);
-        if bytes >= LONG_BATCH_BYTES
-            && let Some(bundle) = open.remove(&led.group)
-        {
-            bundle.propose(shared, led.group);
-        }
-        let (metrics, topic) = (shared.metrics.clone(), place.topic.clone());
-        Ok(async move {
-            let base_offset = appended.await?;
-            metrics.count_records_in(&topic, records, bytes);
-            Ok(Produced {
-                base_offset,
-                append_time_ms: append_time_ms.unwrap_or(-1),
-                start: lock(&led.local.state).partition.start,
+            let bundle = match open.entry(group) {
+                Entry::Occupied(bundle) => bundle.into_mut(),
+                Entry::Vacant(vacant) => {
+                    let settings = settings_of(shared.control.view().streams(), topic);
+                    self.opened.notify_one();
+                    vacant.insert(OpenBundle::new(settings.ok_or(ErrorCode::InvalidConfig)?))
+                }
+            };
+            let append_time_ms = check(&valid, &bundle.settings, now_ms)?;
+            let position = bundle.add(valid.bytes, append_time_ms);
+            let outcomes = (is_first || position == 0).then(|| bundle.outcomes.clone());
+            is_first = false;
+            if bytes >= LONG_BATCH_BYTES
+                && let Some(bundle) = open.remove(&group)
+            {
+                bundle.propose(shared, group);
+            }
+            Ok(Added {
+                outcomes,
+                position,
+                append_time_ms,
+                records,
+                bytes,
             })
-        })
+        };
+        batches.into_iter().map(add).collect()
     }
 
     async fn run(self: Arc<Self>) {
@@ -156,21 +207,16 @@ impl OpenBundle {
         }
     }
 
-    /// The result is the offset of the batch.
-    fn add(
-        &mut self,
-        mut batch: Bytes,
-        append_time_ms: Option<i64>,
-    ) -> impl Future<Output = Result<i64, ErrorCode>> + use<> {
+    /// Returns the position of the batch.
+    fn add(&mut self, mut batch: Bytes, append_time_ms: Option<i64>) -> usize {
         if let Some(time_ms) = append_time_ms {
             let mut changed = Vec::from(batch);
             batch::set_append_time(&mut changed, time_ms);
             batch = changed.into();
         }
-        let (position, outcomes) = (self.batches.len(), self.outcomes.clone());
         self.bytes += batch.len() as u64;
         self.batches.push(batch);
-        async move { bundle::offset_at(&outcomes.await?, position) }
+        self.batches.len() - 1
     }
 
     fn propose(self, shared: &Shared, group: GroupId) {

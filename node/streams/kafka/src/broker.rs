@@ -27,6 +27,9 @@ use stream_log::validation::ValidBatch;
 pub type SettingsEdit<'a> =
     &'a (dyn Fn(&mut BTreeMap<String, String>) -> Result<(), Refusal> + Sync);
 
+/// One result for each batch, in their order.
+pub type ProduceResults = Vec<Result<Produced, ErrorCode>>;
+
 /// A result that takes time.
 pub type Pending<'a, T, E = ErrorCode> = BoxFuture<'a, Result<T, E>>;
 
@@ -261,14 +264,14 @@ pub trait Broker: Send + Sync {
     fn digest_replica(&self, _group: u64, _: Range<i64>) -> BoxFuture<'_, Option<ReplicaDigest>> {
         Box::pin(async { None })
     }
-    /// Appends a batch, if the topic has this `id` or that is [`TopicId::NONE`]. The order of the
+    /// Appends batches, if the topic has this `id` or that is [`TopicId::NONE`]. The order of the
     /// calls is the order of the batches. `InvalidRecord` means that the topic needs keys.
     fn produce(
         &self,
         place: &TopicPartition,
         id: TopicId,
-        batch: ValidBatch,
-    ) -> Pending<'static, Produced>;
+        batches: Vec<ValidBatch>,
+    ) -> BoxFuture<'static, ProduceResults>;
     /// Whole batches from the one that contains `offset`: at least one, and more while they fit
     /// into `bytes_max`. Nothing at the end. `ReplicaNotAvailable` means that remote storage is
     /// slow or fails: ask again. A load from there goes on if the read is dropped.

@@ -3,13 +3,12 @@
 use crate::access::{Caller, Credential};
 use crate::apis::{self, Api};
 use crate::handlers::{
-    acls, admin, cluster, consumers, groups, offsets, produce, producers, read, replicas,
-    transactions,
+    acls, admin, cluster, consumers, groups, offsets, producers, read, replicas, transactions,
 };
 use crate::messages::cluster::ApiVersionsResponse;
 use crate::server::Context;
 use crate::wire::{ANSWER_BYTES_MAX, Malformed, Reader, TOO_MANY_ITEMS, Wire, Writer};
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
 use rt::Instant;
 use rt::budget::{Account, Purpose, Reservation};
 use rt::net::BoxFuture;
@@ -23,7 +22,7 @@ use stream::transactions::ProducerEpoch;
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
 
 /// First allocation for an answer, bytes. Usually enough for one produced batch.
-const SHORT_ANSWER_BYTES: usize = 96;
+pub(crate) const SHORT_ANSWER_BYTES: usize = 96;
 
 /// The memory of a value of an array in a request, with its part of the answer, bytes.
 const ITEM_BYTES: usize = 256;
@@ -93,6 +92,38 @@ impl ConnectionState {
         self.tenant().map_or("", |tenant| &tenant.prefix)
     }
 
+    /// Decodes the message of a request with this key and length. Also returns the memory that the
+    /// request needs until it is answered.
+    pub(crate) fn decode<T: Wire>(
+        &self,
+        key: i16,
+        length: usize,
+        body: &mut Reader,
+    ) -> Result<(T, usize), Malformed> {
+        body.items_left = items_max(key);
+        let mut message = T::read(body)?;
+        if let Some(tenant) = self.tenant() {
+            message.rename(false, &|name| name.insert_str(0, &tenant.prefix));
+        }
+        let items = items_max(key) - body.items_left;
+        Ok((
+            message,
+            memory_of(length + items * self.prefix().len(), items),
+        ))
+    }
+
+    /// Gives a response the names that the client knows, and the throttle time.
+    pub(crate) fn prepare(&self, response: &mut impl Wire, throttle: Duration) {
+        if let Some(tenant) = self.tenant() {
+            response.rename(false, &|name| {
+                if name.starts_with(&tenant.prefix) {
+                    name.replace_range(..tenant.prefix.len(), "");
+                }
+            });
+        }
+        response.set_throttle_time(throttle.min(THROTTLE_MAX).as_millis() as i32);
+    }
+
     pub(crate) fn new(context: &Context, peer: &str, account: Account) -> ConnectionState {
         ConnectionState {
             peer: peer.to_owned(),
@@ -126,14 +157,9 @@ pub(crate) struct Header {
 impl Header {
     /// Decodes the message of this request, and frees the memory of the items that it has not.
     pub(crate) fn read<T: Wire>(&self, body: &mut Reader) -> Result<T, Malformed> {
-        let most = items_max(self.envelope.api.key);
-        body.items_left = most;
-        let mut message = T::read(body)?;
-        if let Some(tenant) = self.session.tenant() {
-            message.rename(false, &|name| name.insert_str(0, &tenant.prefix));
-        }
-        let items = most - body.items_left;
-        let needed = memory_of(self.length + items * self.session.prefix().len(), items);
+        let (message, needed) = self
+            .session
+            .decode(self.envelope.api.key, self.length, body)?;
         self.request_memory.force(needed);
         Ok(message)
     }
@@ -141,14 +167,7 @@ impl Header {
     /// Encodes the answer to this request, with the throttle time. If the client has left too many
     /// others unread, its connection is closed: clients then ask again.
     pub(crate) fn answer(&self, mut message: impl Wire) -> Reply {
-        if let Some(tenant) = self.session.tenant() {
-            message.rename(false, &|name| {
-                if name.starts_with(&tenant.prefix) {
-                    name.replace_range(..tenant.prefix.len(), "");
-                }
-            });
-        }
-        message.set_throttle_time(self.throttle.min(THROTTLE_MAX).as_millis() as i32);
+        self.session.prepare(&mut message, self.throttle);
         self.observe(message.error_code());
         match self.envelope.answer(&message) {
             Reply::Answer(bytes) => match self.memory.settle(bytes.len()) {
@@ -187,8 +206,31 @@ impl Envelope {
     }
 
     fn answer_as(&self, message: &impl Wire, version: i16) -> Reply {
-        let mut out = Writer::new(version, self.api.is_flexible(version));
-        out.bytes.reserve(SHORT_ANSWER_BYTES);
+        let mut out = BytesMut::with_capacity(SHORT_ANSWER_BYTES);
+        if let Err(reason) = self.append_answer(message, version, &mut out) {
+            return Reply::Close(reason);
+        }
+        let mut bytes = Vec::from(out);
+        if bytes.capacity() > SHORT_ANSWER_BYTES {
+            bytes.shrink_to_fit();
+        }
+        Reply::Answer(bytes.into())
+    }
+
+    /// Encodes the response behind `earlier` ones. An error leaves those as they are, and says why
+    /// the connection must be closed.
+    pub(crate) fn append_answer(
+        &self,
+        message: &impl Wire,
+        version: i16,
+        earlier: &mut BytesMut,
+    ) -> Result<(), String> {
+        let start = earlier.len();
+        let mut out = Writer {
+            bytes: std::mem::take(earlier),
+            version,
+            is_flexible: self.api.is_flexible(version),
+        };
         0_i32.write(&mut out);
         self.correlation_id.write(&mut out);
         // Clients read the answer to ApiVersions before they know which header the broker writes.
@@ -196,25 +238,23 @@ impl Envelope {
             out.no_tags();
         }
         message.write(&mut out);
-        if out.bytes.len() > ANSWER_BYTES_MAX {
+        *earlier = out.bytes;
+        if earlier.len() > ANSWER_BYTES_MAX {
+            earlier.truncate(start);
             let (name, most) = (self.api.name, ANSWER_BYTES_MAX >> 20);
-            return Reply::Close(format!(
+            return Err(format!(
                 "the answer to {name} is longer than {most} MiB: ask for less at a time"
             ));
         }
-        let length = i32::try_from(out.bytes.len() - 4).expect("the length was checked");
-        out.bytes[..4].copy_from_slice(&length.to_be_bytes());
-        let mut bytes = Vec::from(out.bytes);
-        if bytes.capacity() > SHORT_ANSWER_BYTES {
-            bytes.shrink_to_fit();
-        }
-        Reply::Answer(bytes.into())
+        let length = i32::try_from(earlier.len() - start - 4).expect("the length was checked");
+        earlier[start..start + 4].copy_from_slice(&length.to_be_bytes());
+        Ok(())
     }
 }
 
-/// Answers a request, given without its length. `Produce` has begun when this returns; every other
-/// request begins when the result is polled.
-pub(crate) async fn handle(
+/// Answers any request but `Produce`, given without its length. It begins when the result is
+/// polled.
+pub(crate) fn handle(
     context: &Arc<Context>,
     session: &Arc<ConnectionState>,
     caller: Caller,
@@ -238,9 +278,6 @@ pub(crate) async fn handle(
         memory: session.account.reservation(Purpose::Answers),
     };
     let context = Arc::clone(context);
-    if header.envelope.api.key == apis::PRODUCE {
-        return produce::begin(&context, header, body).await;
-    }
     Box::pin(async move {
         let reply = dispatch(&context, &mut header, body).await;
         reply.unwrap_or_else(|error| closed(&header.envelope, &error))

@@ -6,6 +6,7 @@ use crate::access::{Accounts, Caller, RefusalLog};
 use crate::apis::{CONSUMER_GROUP_HEARTBEAT, FETCH, HEARTBEAT, PRODUCE, READS};
 use crate::broker::{GroupCoordinator, TransactionCoordinator};
 use crate::decompressor::Decompressor;
+use crate::handlers::produce::Burst;
 use crate::login::{self, Failure, Opened};
 use crate::quotas::{Buckets, Client, Resource};
 use crate::request::{ConnectionState, Reply, handle, memory_max, peek};
@@ -21,7 +22,7 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::sync::{Arc, Mutex};
-use std::task::Poll;
+use std::task::{self, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -32,7 +33,7 @@ const PENDING_LEN_MAX: usize = 8;
 /// rate of a producer that sends single records is proportional to this number.
 const PIPELINED_LEN_MAX: usize = 1_024;
 /// Longest such request, and the bytes of them and of their answers in one read or write.
-const PIPELINED_BYTES_MAX: usize = 64 << 10;
+pub(crate) const PIPELINED_BYTES_MAX: usize = 64 << 10;
 /// Unit of [`Limits::pipelined_bytes_max`], bytes.
 const UNIT_BYTES: usize = 1 << 10;
 /// Bytes that a client must read within [`Limits::transfer_max`].
@@ -231,13 +232,27 @@ enum Admission {
     },
 }
 
-/// A request in progress.
+/// A request in progress, or a burst of them.
 struct Pending {
-    reply: BoxFuture<'static, Reply>,
+    work: Work,
     /// The request arrived while authentication was optional, so its rights were not checked.
     is_unchecked: bool,
-    is_produce: bool,
-    _place: Option<OwnedSemaphorePermit>,
+    request_count: usize,
+    _places: Option<OwnedSemaphorePermit>,
+}
+
+enum Work {
+    Produce(Box<Burst>),
+    Other(BoxFuture<'static, Reply>),
+}
+
+impl Work {
+    fn poll_reply(&mut self, task: &mut task::Context<'_>) -> Poll<Reply> {
+        match self {
+            Work::Produce(burst) => burst.poll_reply(task),
+            Work::Other(reply) => reply.as_mut().poll(task),
+        }
+    }
 }
 
 struct Connection {
@@ -256,6 +271,8 @@ struct Connection {
     until: Option<Instant>,
     /// In the order of the requests. Only the first one is polled.
     pending: VecDeque<Pending>,
+    /// The requests in `pending`.
+    request_count: usize,
 }
 
 impl Connection {
@@ -270,6 +287,7 @@ impl Connection {
             place: None,
             until: None,
             pending: VecDeque::new(),
+            request_count: 0,
         }
     }
 
@@ -300,7 +318,7 @@ impl Connection {
                 }
             }
             let may_read = held.is_none() && has_place && self.has_memory();
-            let is_pipelined = self.pending.len() > PENDING_LEN_MAX;
+            let is_pipelined = self.request_count > PENDING_LEN_MAX;
             if may_read && is_pipelined && self.received.capacity() < BUFFER_BYTES {
                 self.received.reserve(PIPELINED_BYTES_MAX);
             }
@@ -310,9 +328,9 @@ impl Connection {
             // Answers come first, so that a client that only sends cannot delay them.
             tokio::select! {
                 biased;
-                reply = &mut first.reply => {
+                reply = poll_fn(|task| first.work.poll_reply(task)) => {
                     self.check_first()?;
-                    self.pending.pop_front();
+                    self.pop_answered();
                     self.answer(reply).await?;
                     self.check_first()?;
                 }
@@ -329,10 +347,10 @@ impl Connection {
 
     /// Whether the next request may be received and begun.
     fn has_place(&mut self) -> Result<bool, String> {
-        if self.pending.len() < PENDING_LEN_MAX || self.place.is_some() {
+        if self.request_count < PENDING_LEN_MAX || self.place.is_some() {
             return Ok(true);
         }
-        if self.pending.len() >= PIPELINED_LEN_MAX {
+        if self.request_count >= PIPELINED_LEN_MAX {
             return Ok(false);
         }
         let (Some(length), Some(key)) = (self.next_length()?, self.received.get(4..6)) else {
@@ -366,14 +384,15 @@ impl Connection {
             }
             let has_room = answers.len() < PIPELINED_BYTES_MAX;
             let next = self.pending.front_mut();
-            let Some(next) = next.filter(|next| next.is_produce && has_room) else {
+            let Some(next) = next.filter(|next| has_room && matches!(next.work, Work::Produce(_)))
+            else {
                 break Ok(());
             };
-            let polled = poll_fn(|context| Poll::Ready(next.reply.as_mut().poll(context)));
+            let polled = poll_fn(|task| Poll::Ready(next.work.poll_reply(task)));
             let Poll::Ready(ready) = polled.await else {
                 break Ok(());
             };
-            self.pending.pop_front();
+            self.pop_answered();
             reply = ready;
         };
         if !answers.is_empty() {
@@ -403,21 +422,79 @@ impl Connection {
         } else {
             context.confirmed_caller(session).await?
         };
-        self.pending.push_back(Pending {
-            is_unchecked: !caller.is_checked() && key != PRODUCE,
-            reply: handle(
-                context,
-                session,
+        let is_unchecked = !caller.is_checked() && key != PRODUCE;
+        let (memory, count_before) = (self.memory.take(), self.request_count);
+        let mut places = None;
+        self.count_request(&mut places);
+        let work = if key == PRODUCE {
+            let mut burst = Box::new(Burst::new(&self.context, &self.session, memory));
+            burst.push(request.clone(), throttle);
+            // These were received before the permissions were checked, too.
+            self.extend_burst(&mut burst, request, &mut places);
+            burst.begin(&caller).await;
+            Work::Produce(burst)
+        } else {
+            Work::Other(handle(
+                &self.context,
+                &self.session,
                 caller,
                 throttle,
-                (request, self.memory.take()),
-            )
-            .await,
-            is_produce: key == PRODUCE,
-            _place: self.place.take(),
+                (request, memory),
+            ))
+        };
+        self.pending.push_back(Pending {
+            work,
+            is_unchecked,
+            request_count: self.request_count - count_before,
+            _places: places,
         });
-        (self.until, self.admission) = (None, Admission::Unknown);
         Ok(true)
+    }
+
+    /// Adds the received requests that have the key and version of the `first`. Each must pass all
+    /// limits. One that has to wait or is invalid is left to [`Self::begin_request`].
+    fn extend_burst(
+        &mut self,
+        burst: &mut Burst,
+        first: Bytes,
+        places: &mut Option<OwnedSemaphorePermit>,
+    ) {
+        let mut bytes = first.len();
+        while self.received.get(4..8) == first.get(..4)
+            && let Ok(Some(length)) = self.next_length()
+            && self.received.len() >= 4 + length
+            && bytes + length <= PIPELINED_BYTES_MAX
+            && self.has_place() == Ok(true)
+            && self.admit(length).is_ok()
+            && let Admission::Admitted { throttle, .. } = self.admission
+            && burst.try_reserve(length)
+            && let Ok(Some(request)) = self.take_request(length)
+        {
+            bytes += length;
+            burst.push(request, throttle);
+            self.count_request(places);
+        }
+    }
+
+    /// The request that was being received is now in progress. Moves its place to `places`.
+    fn count_request(&mut self, places: &mut Option<OwnedSemaphorePermit>) {
+        self.request_count += 1;
+        (self.until, self.admission) = (None, Admission::Unknown);
+        if let Some(place) = self.place.take() {
+            match places {
+                Some(places) => places.merge(place),
+                None => *places = Some(place),
+            }
+        }
+    }
+
+    /// After a reply, removes the oldest work, unless it has more replies.
+    fn pop_answered(&mut self) {
+        let answered = self.pending.pop_front_if(|first| match &first.work {
+            Work::Produce(burst) => burst.is_answered(),
+            Work::Other(_) => true,
+        });
+        self.request_count -= answered.map_or(0, |first| first.request_count);
     }
 
     /// Checks that the rights of the oldest request still hold.

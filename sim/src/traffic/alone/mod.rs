@@ -8,11 +8,13 @@ mod check;
 mod setup;
 mod wire;
 
+use super::bugs::TrafficBug;
 use super::exchange::{Link, Response, Shape, exchange};
 use super::http::{Connection, Framing, Head};
 use super::{http2, lock};
 use crate::cluster::operator::NoJournal;
 use crate::env::world::SimWorld;
+use crate::run::plan::Plan;
 use crate::run::report::Report;
 use crate::trace::{Level, Recorder};
 use futures::future::{join, join_all};
@@ -42,11 +44,16 @@ const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-pub(crate) async fn simulate(world: &SimWorld, recorder: &Recorder, report: &mut Report) {
+pub(crate) async fn simulate(
+    plan: &Plan,
+    world: &SimWorld,
+    recorder: &Recorder,
+    report: &mut Report,
+) {
     let mut stream = world.stream("proxy alone");
     let rng = &mut *stream;
     for _ in 0..EPISODES {
-        let wire = Wire::new(Setup::draw(rng), recorder.clone());
+        let wire = Wire::new(Setup::draw(TrafficBug::of(plan), rng), recorder.clone());
         let mut env = world.env("proxy", NoJournal);
         env.net = Net::new(wire.clone());
         let tasks = env.tasks();
@@ -83,8 +90,8 @@ type PoolKey = (&'static str, bool);
 struct Episode {
     wire: Wire,
     proxy: Proxy,
-    /// Connections to routes with their last use.
-    idle: Mutex<BTreeMap<PoolKey, (Link, Duration)>>,
+    /// Connections to routes with their last use, and the call that opened them.
+    idle: Mutex<BTreeMap<PoolKey, (Link, Duration, usize)>>,
 }
 
 impl Episode {
@@ -138,7 +145,8 @@ impl Episode {
             sleep(ms(one_of(&[1, 1, 1, 700, 6_100, 21_000], rng))).await;
         }
         lock(&self.idle).clear();
-        sleep(ms(10)).await;
+        // The proxy keeps their connections to tasks for up to 200 ms.
+        sleep(ms(210)).await;
     }
 
     async fn call(&self, id: usize) {
@@ -162,17 +170,18 @@ impl Episode {
     async fn send(&self, id: usize, call: &Call) -> io::Result<Response> {
         let (order, recorder) = (&call.order, &self.wire.recorder);
         let key = (call.client, order.to.entrance == Entrance::Http2);
-        let idle = order
-            .is_routed()
-            .then(|| lock(&self.idle).remove(&key))
-            .flatten();
-        let mut link = match idle.filter(|(_, used)| recorder.now() < *used + KEEP_ALIVE) {
-            Some((link, _)) => link,
+        let keeps_alive = order.is_routed() && !call.is_one_shot;
+        let idle = keeps_alive.then(|| lock(&self.idle).remove(&key)).flatten();
+        let idle = idle.filter(|(_, used, _)| recorder.now() < *used + KEEP_ALIVE);
+        let opener = idle.as_ref().map_or(id, |(.., opener)| *opener);
+        self.wire.setup().calls[id].opener = opener;
+        let mut link = match idle {
+            Some((link, ..)) => link,
             None if key.1 => Link::Http2(http2::handshake(self.connect(call)?).await?),
             None => Link::Http1(Connection::new(self.connect(call)?)),
         };
         if let Link::Http2(sender) = &link {
-            lock(&self.idle).insert(key, (Link::Http2(sender.clone()), recorder.now()));
+            lock(&self.idle).insert(key, (Link::Http2(sender.clone()), recorder.now(), opener));
         }
         let response = exchange(&mut link, id as u64, order).await?;
         let Link::Http1(mut connection) = link else {
@@ -182,8 +191,8 @@ impl Episode {
             connection.half_close().await?;
             let head = connection.read_head().await?;
             connection.read_body(&head).await?;
-        } else if order.is_routed() && response.is_of_task {
-            lock(&self.idle).insert(key, (Link::Http1(connection), recorder.now()));
+        } else if keeps_alive && response.is_of_task {
+            lock(&self.idle).insert(key, (Link::Http1(connection), recorder.now(), opener));
         } else if !order.is_routed() && order.shape == Shape::Plain {
             // The task closes its direction first, and the other one must still work.
             connection.read_end().await?;

@@ -1,6 +1,7 @@
 //! Draws the services behind the proxy, and calls with the destination that each must reach.
 
 use super::{CALL_MAX, ms};
+use crate::traffic::bugs::TrafficBug;
 use crate::traffic::exchange::{Order, Response, Shape};
 use base::types::{ServiceId, TaskId};
 use proxy::{Backend, Service, Table};
@@ -33,6 +34,12 @@ const ASKED_PATHS: [(&str, usize); 6] = [
     ("", 2),
     ("/api/%2e%2e", 3),
 ];
+/// See [`Order::authentication`].
+const LOGINS: [[Option<&str>; 2]; 3] = [
+    [Some("NTLM abc"), None],
+    [Some("negotiate abc"), None],
+    [None, Some("Basic realm=a, Negotiate")],
+];
 /// One between any two timers of the proxy.
 const PAUSES_MS: [u64; 8] = [53, 307, 1_511, 7_013, 25_013, 70_001, 301_003, 5_000_011];
 pub(super) const SILENCE: Duration = ms(8_000);
@@ -55,6 +62,7 @@ pub(super) struct Setup {
     entrances: Swarm<Entrance>,
     shapes: Swarm<Shape>,
     pauses_ms: Swarm<u64>,
+    bug: Option<TrafficBug>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -94,6 +102,12 @@ pub(super) struct Call {
     pub(super) is_off: bool,
     /// Whether only its first try is slow or fails.
     pub(super) recovers: bool,
+    /// Whether its client opens a connection only for this call.
+    pub(super) is_one_shot: bool,
+    /// The call that opened the connection of its client.
+    pub(super) opener: usize,
+    /// Whether it authenticates the connection to its task.
+    pub(super) logs_in: bool,
     pub(super) time_limit: Duration,
     pub(super) began: Duration,
     pub(super) tries: Vec<Try>,
@@ -110,12 +124,18 @@ pub(super) struct Try {
     pub(super) shape: Shape,
     pub(super) delay: Duration,
     pub(super) arrived: Duration,
+    /// Whether the last request on its connection was that of another client.
+    pub(super) is_shared: bool,
     /// When the task had carried it out.
     pub(super) done: Option<Duration>,
 }
 
 pub(super) fn one_of<T: Copy>(choices: &[T], rng: &mut impl Rng) -> T {
     choices[rng.random_range(0..choices.len())]
+}
+
+pub(super) fn is_local(task: usize) -> bool {
+    task.is_multiple_of(5)
 }
 
 fn draw_target(rng: &mut impl Rng) -> Target {
@@ -147,7 +167,7 @@ fn draw_limits(rng: &mut impl Rng) -> Traffic {
 }
 
 impl Setup {
-    pub(super) fn draw(rng: &mut impl Rng) -> Self {
+    pub(super) fn draw(bug: Option<TrafficBug>, rng: &mut impl Rng) -> Self {
         use {Entrance::*, Shape::*};
         let shapes = [
             HalfClose,
@@ -168,6 +188,7 @@ impl Setup {
             entrances: Swarm::draw(&[], &[(Port, 1), (Name, 1), (Route, 3), (Http2, 1)], rng),
             shapes: Swarm::draw(&[(Plain, 5)], &shapes.map(|shape| (shape, 1)), rng),
             pauses_ms: Swarm::draw(&[(0, 12)], &PAUSES_MS.map(|pause| (pause, 1)), rng),
+            bug,
         };
         for service in &mut setup.services {
             service.limits.timeouts.idle_ms = rng.random_bool(0.25).then_some(2_003);
@@ -228,6 +249,13 @@ impl Setup {
             2 | 3 => self.replace_task(now, rng),
             _ => {}
         }
+        if let Some((task, Fault::Crash)) = self.fault {
+            // To the proxy this looks like the end of an idle connection, which costs no try.
+            for call in &mut self.calls {
+                call.tries
+                    .pop_if(|last| last.is_shared && last.task == task && last.done.is_none());
+            }
+        }
     }
 
     fn replace_task(&mut self, now: Duration, rng: &mut impl Rng) {
@@ -284,7 +312,7 @@ impl Setup {
             let backend = || Backend {
                 host: id.to_string(),
                 slot: task.slot,
-                is_local: id.is_multiple_of(5),
+                is_local: is_local(id as usize),
                 version: task.is_current.into(),
                 ports: [(80, 80), (81, 81)].into(),
                 ..Backend::default()
@@ -300,9 +328,25 @@ impl Setup {
     /// Returns their ids.
     pub(super) fn draw_calls(&mut self, now: Duration, rng: &mut impl Rng) -> Range<usize> {
         let first = self.calls.len();
+        // Clients without keep-alive that call the same route can share connections.
+        let popular = Some(self.draw_destination(rng))
+            .filter(|call| call.order.to.entrance == Entrance::Route && rng.random_bool(0.4));
         for _ in 0..one_of(&[1, 1, 2, 3, 4, 7], rng) {
-            let mut call = self.draw_destination(rng);
-            self.draw_messages(&mut call.order, rng);
+            let mut call = popular
+                .clone()
+                .unwrap_or_else(|| self.draw_destination(rng));
+            call.is_one_shot = popular.is_some() && rng.random_bool(0.8);
+            if call.is_one_shot && rng.random_bool(0.7) {
+                (call.order.method, call.order.response_bytes) = ("GET", 100);
+                call.order.request_bytes = one_of(&[0, 0, 0, 0, 0, 100], rng);
+            } else {
+                self.draw_messages(&mut call.order, rng);
+            }
+            call.logs_in = rng.random_bool(0.15);
+            let login = one_of(&LOGINS, rng);
+            if call.logs_in && self.bug != Some(TrafficBug::SharedLogin) {
+                call.order.authentication = login;
+            }
             let order = &call.order;
             // Otherwise the proxy could not notice at once that the client is gone.
             let may_give_up =

@@ -1,9 +1,9 @@
 //! The proxy's network, in memory, and the tasks at its far end.
 
-use super::setup::{Fault, Setup, Try};
+use super::setup::{Fault, Setup, Try, is_local};
 use crate::trace::Recorder;
 use crate::traffic::exchange::{Order, Shape, payload};
-use crate::traffic::http::{Connection, Head, invalid};
+use crate::traffic::http::{Connection, Framing, Head, invalid};
 use crate::traffic::{http2, lock};
 use bytes::Bytes;
 use madsim::task::spawn;
@@ -37,6 +37,14 @@ struct Arrival {
     index: usize,
     task: usize,
     order: Order,
+}
+
+/// The past of an HTTP/1 connection, at its task.
+#[derive(Default)]
+struct History {
+    /// Identifies the client of the last request.
+    opener: Option<usize>,
+    is_private: bool,
 }
 
 pub(super) fn socket_pair(buffer_bytes: usize) -> (Stream, Stream) {
@@ -109,9 +117,27 @@ impl Wire {
 
     async fn serve_http1(&self, task: usize, port: u16, stream: Stream) -> io::Result<()> {
         let mut connection = Connection::new(stream);
+        let mut history = History::default();
         loop {
             let head = connection.read_head().await?;
             let arrival = self.arrive(task, port, &head)?;
+            // Its idle timeout crosses the request. The proxy cannot tell a missing response from
+            // that. The model learns of no try, so it accepts no failure because of it.
+            if self.check_sharing(&arrival, &mut history)
+                && (arrival.id.is_multiple_of(3)
+                    || matches!(
+                        arrival.order.shape,
+                        Shape::NoResponse | Shape::BrokenResponse
+                    ))
+            {
+                self.recorder.sometimes("a task closed a shared connection");
+                self.setup().calls[arrival.id].tries.pop();
+                if arrival.id.is_multiple_of(2) {
+                    let timeout = Head::new("HTTP/1.1", 408);
+                    connection.write(&timeout, b"", Framing::default()).await?;
+                }
+                return Ok(());
+            }
             let (order, body) = (&arrival.order, connection.read_body(&head).await?);
             if order.shape == Shape::HalfClose {
                 connection.read_end().await?;
@@ -150,6 +176,30 @@ impl Wire {
         Ok(())
     }
 
+    /// Returns whether a connection has passed to another client.
+    fn check_sharing(&self, arrival: &Arrival, history: &mut History) -> bool {
+        let (id, order) = (arrival.id, &arrival.order);
+        let call = &mut self.setup().calls[id];
+        history.is_private |=
+            order.method != "GET" || order.request_bytes > 0 || order.shape == Shape::Upgrade;
+        let is_shared = history
+            .opener
+            .replace(call.opener)
+            .is_some_and(|last| last != call.opener);
+        if is_shared {
+            self.recorder.sometimes("clients shared a connection");
+            if history.is_private || !is_local(arrival.task) {
+                self.recorder.fail(failure!(
+                    Delivery,
+                    "wrong_client: call {id} must not use the connection of another client"
+                ));
+            }
+        }
+        history.is_private |= call.logs_in;
+        call.tries[arrival.index].is_shared = is_shared;
+        is_shared
+    }
+
     fn arrive(&self, task: usize, port: u16, head: &Head) -> io::Result<Arrival> {
         let id: usize = head.get("x-id").and_then(|id| id.parse().ok()).unwrap_or(0);
         let call = &mut self.setup().calls[id];
@@ -164,6 +214,7 @@ impl Wire {
             shape: order.shape,
             delay: order.delay,
             arrived: self.recorder.now(),
+            is_shared: false,
             done: None,
         });
         Ok(Arrival {

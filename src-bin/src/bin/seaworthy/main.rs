@@ -6,7 +6,7 @@
 //! cluster; [`start`], the start of a node; [`restore_env`] and [`drill`], restored clusters;
 //! [`site_drill`] and [`drill_copy`]; [`restart`]; [`witness`]; [`os`]; [`logs`]; [`profiles`];
 //! [`wal`]; [`shim`]; [`terminal`]; [`machine`], the commands `init` and `join`; [`data_mount`];
-//! [`volumes`], the processes of replicated volumes.
+//! [`volumes`], the processes of replicated volumes; [`allocator`].
 //!
 //! Every command that a scenario can run is in the crate `cli`.
 #![expect(
@@ -14,6 +14,7 @@
     reason = "only the program uses the operating system directly: runtime, files, environment"
 )]
 
+mod allocator;
 mod builder;
 mod crashes;
 mod data_mount;
@@ -115,6 +116,9 @@ fn run(args: Vec<String>) -> io::Result<u8> {
             return io::Write::write_all(&mut io::stdout(), blocked.as_bytes()).map(|()| 0);
         }
         _ => {}
+    }
+    if has_command(&args, &["server"]) {
+        allocator::switch_to_mimalloc(&args)?;
     }
     let runtime = runtime(&args)?;
     if std::process::id() == 1 && has_command(&args, &["worker", "dev", "init", "join"]) {

@@ -1,14 +1,10 @@
 //! Profiles of the processor and the heap, for `pprof`.
 
 use pprof::{ProfilerGuardBuilder, Report};
-use pprof_alloc::{DEFAULT_PPROF_SAMPLE_RATE, PPROF_SAMPLE_RATE_ENV, PprofAlloc};
+use pprof_alloc::{DEFAULT_PPROF_SAMPLE_RATE, PPROF_SAMPLE_RATE_ENV};
 use prost::encoding::{bytes, string, uint64};
 use rt::process::{EndProfile, Profile, Profiler};
 use std::collections::BTreeMap;
-
-/// The allocator of the system. It samples stacks only if the variable asks for that.
-#[global_allocator]
-static ALLOCATOR: PprofAlloc = PprofAlloc::new().with_pprof_sample_rate_from_env(0);
 
 /// Samples for each second of processor time. Not a divisor of the timers.
 const FREQUENCY: i32 = 99;

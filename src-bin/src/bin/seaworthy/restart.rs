@@ -17,5 +17,7 @@ pub(crate) fn run_installed_program(args: impl Iterator<Item = String>, hint: &s
     let name = running.to_string_lossy();
     let installed = name.strip_suffix(" (deleted)").unwrap_or(&name);
     tracing::info!(program = installed, "restarting");
-    failed(std::process::Command::new(installed).args(args).exec())
+    let mut command = std::process::Command::new(installed);
+    crate::allocator::reset(&mut command);
+    failed(command.args(args).exec())
 }

@@ -39,12 +39,19 @@ pub(crate) fn run(arguments: &[String]) -> io::Result<u8> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .build()?;
-    runtime.block_on(supervise(command, &serde_json::from_str(options)?))
+    let options: Options = serde_json::from_str(options)?;
+    let code = runtime.block_on(supervise(command, &options));
+    if let Some(file) = &options.exit_file {
+        rt::real::finish_task(file, *code.as_ref().unwrap_or(&1));
+    }
+    code
 }
 
 async fn supervise(mut command: Command, options: &Options) -> io::Result<u8> {
     // The runtime is in the same process group, and gets the signal too. Output may follow.
     let _survives = signal(SignalKind::terminate())?;
+    // The kernel sends this if the worker dies while it has suspended the task with SIGSTOP.
+    let _outlives_worker = signal(SignalKind::hangup())?;
     let (mut out, stdout) = Stream::new(LogStream::Stdout, options)?;
     let (mut err, stderr) = Stream::new(LogStream::Stderr, options)?;
     command.stdout(stdout).stderr(stderr);

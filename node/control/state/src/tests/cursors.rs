@@ -105,6 +105,41 @@ fn a_read_passes_no_needless_values_or_versions() {
 }
 
 #[test]
+fn a_reader_seeks_past_a_long_history_at_once() {
+    let m = state();
+    for revision in 1..=207 {
+        let (get, view) = (range(revision, 0, None), Counted(&m.0, Cell::default()));
+        let expected = read(&view, &get, 1).unwrap().0;
+        let (records_in_entry, _) = view.1.take();
+        let (mut cursor, ..) = RangeCursor::open(&view, &get, 1).unwrap();
+        cursor.use_counts(kv::KeyCounts::default().reader(3));
+        assert_eq!(cursor.read_all(&view).unwrap(), expected);
+        assert!(view.1.get().0 + 10 < records_in_entry, "at {revision}");
+    }
+}
+
+#[test]
+fn keys_of_one_transaction_keep_their_own_values() {
+    let mut m = TestState::new();
+    let keys = Vec::from_iter("a b c d e f g h i j k l m n o q p".split(' '));
+    let steps = keys.iter().map(|&key| TxnOp {
+        step: Some(TxnStep::Put(put(key, if key == "f" { "" } else { key }))),
+    });
+    m.op(Op::Txn(Txn {
+        success: steps.collect(),
+        ..Txn::default()
+    }));
+    m.op(Op::Put(put("k", "K")));
+    for (revision, expected) in [(1, "abcdeghijklmnopq"), (2, "abcdeghijKlmnopq")] {
+        let get = range(revision, 0, None);
+        let whole = read(&m.0, &get, 1).unwrap().0;
+        assert_eq!(in_slices::<RangeCursor>(&m, &get), whole);
+        let values = Vec::from_iter(whole.kvs.into_iter().flat_map(|kv| kv.value));
+        assert_eq!(values, expected.as_bytes());
+    }
+}
+
+#[test]
 fn a_limit_in_slices_gives_the_beginning_of_the_whole_answer() {
     let m = state();
     for sort_by in [None, Some(Target::Version), Some(Target::Value)] {

@@ -1,6 +1,7 @@
 //! Keepers: parent processes that no descendant can leave, and that record how their task ends.
 //! Hosts without usable cgroups need them for every task. All hosts need them for tasks that
-//! outlive their worker, because only a parent learns an exit code.
+//! outlive their worker, because only a parent learns an exit code. A task whose first process
+//! calls [`finish_task`], as the shim of a container does, needs no keeper for that.
 //!
 //! A keeper is this program itself, started with [`KEEP`] in front of a task's command. It adopts
 //! all descendants of the task whose parents have ended (`PR_SET_CHILD_SUBREAPER`), even if they
@@ -26,6 +27,7 @@ use rustix::process::{Signal, WaitOptions, WaitStatus, getpid, kill_process, wai
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -65,6 +67,20 @@ pub fn keep(arguments: &[String]) -> u8 {
     match try_keep(arguments) {
         Ok(status) => ends_like(status),
         Err(_) => NOT_STARTED,
+    }
+}
+
+/// Does what a keeper does at the end of its task: records the exit code, and kills all
+/// descendants, which a returning worker would mistake for the task. The caller must be a
+/// subreaper.
+pub fn finish_task(exit_file: &Path, code: u8) {
+    // Without the file, only the worker that has started the task learns the code.
+    record(exit_file, Some(code.into()), None).ok();
+    while let Ok(left) = children(std::process::id()) {
+        left.iter().for_each(|(pid, _)| send(*pid, Signal::KILL));
+        if wait(WaitOptions::empty()).is_err_and(|error| error != rustix::io::Errno::INTR) {
+            return; // No children are left.
+        }
     }
 }
 
@@ -112,8 +128,9 @@ fn try_keep(arguments: &[String]) -> io::Result<WaitStatus> {
             Ok(Some((pid, status))) if pid.as_raw_pid().cast_unsigned() == task => {
                 ended = Some(status);
                 if !exit_file.is_empty() {
+                    let (code, signal) = (status.exit_status(), status.terminating_signal());
                     // Without the file, only the worker that has started the task learns the code.
-                    record(exit_file, status).ok();
+                    record(Path::new(exit_file), code, signal).ok();
                 }
             }
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
@@ -136,10 +153,10 @@ fn try_keep(arguments: &[String]) -> io::Result<WaitStatus> {
 }
 
 #[expect(clippy::disallowed_types, reason = "a keeper has no I/O thread")]
-fn record(path: &str, status: WaitStatus) -> io::Result<()> {
+fn record(path: &Path, code: Option<i32>, signal: Option<i32>) -> io::Result<()> {
     let exit = ExitInfo {
-        code: status.exit_status(),
-        signal: status.terminating_signal(),
+        code,
+        signal,
         ..ExitInfo::default()
     };
     let mark = std::env::var(proc::MARK).unwrap_or_default();

@@ -27,7 +27,7 @@ use crate::net::{BoxFuture, IpFilter, Listener, NetDriver, Stream};
 use crate::process::{ContainerRuntime, HostInfo, HostUsage, ResourceUsage, ThreadUsage, Usage};
 use crate::real::dial::{Resolver, connect_any};
 pub use crate::real::fence::TaskFence;
-pub use crate::real::keeper::{KEEP, keep};
+pub use crate::real::keeper::{KEEP, finish_task, keep};
 use crate::real::processes::OsProcesses;
 pub use crate::real::unix::unix_net;
 use crate::real::watchdog::boot_time;

@@ -63,8 +63,8 @@ pub(crate) async fn produce(
     position.map_err(|code| partition_error(&call, &*broker, &place, code))?;
     let batch = Bytes::from(encode(&records, ProducerStamp::NONE));
     let batch = ValidBatch::new(batch, 0).map_err(|error| invalid(error.to_string()))?;
-    let produced = within(&call, broker.produce(&place, TopicId::NONE, batch)).await?;
-    let produced = produced.map_err(|code| {
+    let results = within(&call, broker.produce(&place, TopicId::NONE, vec![batch])).await?;
+    let produced = results[0].map_err(|code| {
         if code == ErrorCode::InvalidRecord {
             let message = format!(
                 "topic {} is compacted: each record needs a key",

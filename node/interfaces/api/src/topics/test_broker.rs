@@ -191,8 +191,11 @@ impl Broker for FakeBroker {
         &self,
         place: &TopicPartition,
         _: TopicId,
-        batch: ValidBatch,
-    ) -> BoxFuture<'static, Result<Produced, ErrorCode>> {
+        batches: Vec<ValidBatch>,
+    ) -> BoxFuture<'static, Vec<Result<Produced, ErrorCode>>> {
+        let [batch] = &batches[..] else {
+            panic!("an HTTP request is one batch");
+        };
         let mut batch = batch.bytes.to_vec();
         let produced = self.with(place, |batches| {
             let base_offset = end(batches);
@@ -205,7 +208,7 @@ impl Broker for FakeBroker {
             }
         });
         self.written.send_replace(());
-        Box::pin(ready(produced))
+        Box::pin(ready(vec![produced]))
     }
 
     fn read<'a>(

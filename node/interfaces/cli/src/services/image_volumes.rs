@@ -22,12 +22,20 @@ pub(super) async fn add(
     remote: &Remote,
     context: &Context,
 ) -> Result<(), Error> {
-    let mut asks = Vec::new();
+    // Each image is read once: that takes several requests, and registries limit their rate.
+    let (mut asks, mut known, mut indexes) = (Vec::new(), BTreeMap::new(), Vec::new());
     for spec in specs.iter() {
-        asks.push(ask(spec, registries, uploads, remote, context));
+        let secret = spec.container.registry_secret.clone();
+        let question = (spec.image.clone(), secret, spec.stack.is_some());
+        let index = *known.entry(question).or_insert(asks.len());
+        if index == asks.len() {
+            asks.push(ask(spec, registries, uploads, remote, context));
+        }
+        indexes.push(index);
     }
     let answers: Vec<_> = stream::iter(asks).buffered(REQUESTS_MAX).collect().await;
-    for (spec, answer) in specs.iter_mut().zip(answers) {
+    for (spec, index) in specs.iter_mut().zip(indexes) {
+        let answer = answers[index].clone();
         if answer.as_ref().is_ok_and(Vec::is_empty) {
             continue;
         }

@@ -37,11 +37,15 @@ use service::Spec;
 use service::spec::PortMode;
 use service::status::Phase;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// The label with [`Stack::origin`].
 const ORIGIN_LABEL: &str = "seaworthy.compose-file";
 /// Services that `--wait` watches at the same time.
 const WATCHED_MAX: usize = 16;
+/// A dependency is polled more often at first: most start at once, and delays add up in a chain.
+const EAGER_POLL_INTERVAL: Duration = Duration::from_millis(40);
+const EAGER_PERIOD: Duration = Duration::from_secs(1);
 
 /// One run of the command.
 struct Run<'a> {
@@ -555,6 +559,7 @@ impl Run<'_> {
             ..
         } = dependency;
         let (mut is_reported, mut reasons) = (false, Reasons::default());
+        let eager_until = self.remote.clock.now().plus(EAGER_PERIOD);
         loop {
             let now = show(needs, self.remote).await?;
             let is_starting =
@@ -584,8 +589,12 @@ impl Run<'_> {
                         self.context
                             .err(&format!("{service} waits until {needs} has {goal}\n"));
                     }
-                    reasons.poll(needs, self.remote, self.context).await;
-                    self.remote.clock.sleep(POLL_INTERVAL).await;
+                    if self.remote.clock.now() < eager_until {
+                        self.remote.clock.sleep(EAGER_POLL_INTERVAL).await;
+                    } else {
+                        reasons.poll(needs, self.remote, self.context).await;
+                        self.remote.clock.sleep(POLL_INTERVAL).await;
+                    }
                     continue;
                 }
             };

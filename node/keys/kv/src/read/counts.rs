@@ -3,10 +3,10 @@
 //! etcd's protocol returns the number of all keys of a range with each page. Without this cache, a
 //! list in pages would pass the rest of the index for every page.
 //!
-//! The keys are divided into *spans*. Readers end a span at each key whose hash says so, and store
-//! the counts of those that they pass. Each span knows since which revision none of its keys was
-//! created or deleted. Its count holds at all revisions from that one on, so readers of different
-//! views and revisions share it. Updates leave it valid.
+//! The keys are divided into *spans*. Readers end a span at each key whose hash says so and at the
+//! end of their range, and store the counts of those that they pass. Each span knows since which
+//! revision none of its keys was created or deleted. Its count holds at all revisions from that one
+//! on, so readers of different views and revisions share it. Updates leave it valid.
 //!
 //! It differs between replicas, so entries never use it: their budgets must be equal everywhere.
 

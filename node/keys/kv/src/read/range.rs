@@ -3,6 +3,7 @@
 use super::{CountReader, Cursor, ReadError, check_revision, check_span, invalid};
 use crate::command::{Get, GetDone, KeyValue, Selection};
 use crate::index::{KeyRange, ReadBudget};
+use crate::keys;
 use crate::record::{self, Version};
 use base::types::{Index, Revision};
 use base::view::{Error, View};
@@ -10,6 +11,10 @@ use bytes::Bytes;
 
 /// A page ends with the record that makes it reach this size, bytes. Selections have no pages.
 const PAGE_BYTES_MAX: usize = 4 << 20;
+/// From this many consecutive events on, one scan costs less than a lookup for each.
+const SCANNED_EVENTS_MIN: usize = 4;
+/// Longer values are looked up: a scan saves little, and a batch does not count its bytes.
+const SCANNED_VALUE_BYTES_MAX: u32 = 4 << 10;
 
 pub struct RangeCursor {
     /// The part of the index that is not read yet.
@@ -95,27 +100,43 @@ impl RangeCursor {
         view: &dyn View,
         budget: &mut ReadBudget,
     ) -> Result<Option<GetDone>, Error> {
-        if !self.choose(view, budget)? {
+        if !self.choose(view, budget)? || !self.load(view, budget)? {
             return Ok(None);
         }
         let choice = &mut self.choice;
-        for chosen in &mut choice.keys[self.loaded..] {
-            if choice.keys_only {
-                chosen.kv.value = Bytes::new();
-            } else if chosen.value_len > 0 && chosen.kv.value.is_empty() {
-                if budget.is_exhausted() {
-                    return Ok(None);
-                }
-                budget.charge_value(chosen.value_len as usize);
-                chosen.kv = record::written_by(view, chosen.kv.mod_revision, chosen.sub)?;
-            }
-            self.loaded += 1;
-        }
         Ok(Some(GetDone {
             kvs: choice.keys.drain(..).map(|chosen| chosen.kv).collect(),
             more: choice.more,
             count: choice.count,
         }))
+    }
+
+    /// Reads the values of the chosen keys. Returns false if the budget ends first.
+    fn load(&mut self, view: &dyn View, budget: &mut ReadBudget) -> Result<bool, Error> {
+        let keys_only = self.choice.keys_only;
+        for run in self.choice.keys[self.loaded..].chunk_by_mut(Chosen::precedes) {
+            let (revision, first) = (run[0].kv.mod_revision, run[0].sub);
+            let mut events = (run.len() >= SCANNED_EVENTS_MIN).then(|| {
+                let end = keys::history(revision, first + run.len() as u32);
+                view.scan(&keys::history(revision, first), &end)
+            });
+            for chosen in run {
+                if keys_only {
+                    chosen.kv.value = Bytes::new();
+                } else if chosen.lacks_value() {
+                    if budget.is_exhausted() {
+                        return Ok(false);
+                    }
+                    budget.charge_value(chosen.value_len as usize);
+                    chosen.kv = match &mut events {
+                        Some(events) => record::next_written(events, revision, chosen.sub)?,
+                        None => record::written_by(view, revision, chosen.sub)?,
+                    };
+                }
+                self.loaded += 1;
+            }
+        }
+        Ok(true)
     }
 
     /// Reads the index. Returns false if the budget ends first.
@@ -142,6 +163,9 @@ impl RangeCursor {
             } else if has_stopped {
                 self.rest = None;
                 choice.keep_first();
+                if let Some(counter) = &self.counter {
+                    counter.finish(choice.count);
+                }
             } else {
                 return Ok(false);
             }
@@ -174,6 +198,13 @@ impl Counter {
         self.span = Some((end.clone(), choice.count + count));
         Some((end, count))
     }
+
+    /// Stores the last span of a range with `count` keys, which each page would count again.
+    fn finish(&self, count: u64) {
+        if let (Some((start, before)), Some(end)) = (&self.span, &self.end) {
+            self.counts.store(start, end, count - before, self.revision);
+        }
+    }
 }
 
 impl Cursor for RangeCursor {
@@ -198,6 +229,9 @@ impl Cursor for RangeCursor {
     }
 
     fn use_counts(&mut self, counts: CountReader) {
+        if let Some(range) = &mut self.rest {
+            range.seeks_early = true; // Entries use no counts.
+        }
         let range = self.rest.as_ref().filter(|range| range.single().is_none());
         self.counter = range.map(|range| Counter {
             counts,
@@ -285,6 +319,18 @@ impl Choice {
 }
 
 impl Chosen {
+    fn lacks_value(&self) -> bool {
+        self.value_len > 0 && self.kv.value.is_empty()
+    }
+
+    /// Whether one scan should read the values of both: their events are consecutive.
+    fn precedes(&self, next: &Chosen) -> bool {
+        (self.kv.mod_revision, self.sub + 1) == (next.kv.mod_revision, next.sub)
+            && self.value_len.max(next.value_len) <= SCANNED_VALUE_BYTES_MAX
+            && self.lacks_value()
+            && next.lacks_value()
+    }
+
     fn bytes(&self) -> usize {
         self.kv.key.len() + self.value_len as usize
     }

@@ -215,3 +215,31 @@ async fn the_default_number_of_partitions_is_a_setting() {
     let client = &mut node.connect().await;
     assert_eq!(create(client, "a").await.partitions.len(), 4);
 }
+
+#[tokio::test]
+async fn pipelined_batches_get_their_own_offsets_across_bundles_and_refusals() {
+    let home = tempfile::tempdir().unwrap();
+    let node = Node::start(home.path()).await;
+    node.wait_for_brokers(1).await;
+    let client = &mut node.connect().await;
+    create_all(client, &[new_topic("a", &[("max.message.bytes", "10000")])]).await;
+    // A batch of 9 kB ends its bundle, and one of 11 kB is refused.
+    let lengths = [11_000, 1, 9_000, 11_000, 2, 11_000, 3, 9_000, 4].repeat(3);
+    for length in &lengths {
+        let request = produce("a", batch(&[&"x".repeat(*length)], NONE));
+        client.send(PRODUCE, 9, &request).await;
+    }
+    let mut accepted = Vec::new();
+    for length in lengths {
+        let result = produced(&client.receive(PRODUCE, 9).await);
+        if length > 10_000 {
+            assert_eq!(result, (stream::ErrorCode::MessageTooLarge.number(), -1));
+        } else {
+            assert_eq!(result, (0, accepted.len() as i64));
+            accepted.push(length);
+        }
+    }
+    let (_, _, texts) = fetched(client.call(FETCH, 12, &fetch("a", 0, 0)).await);
+    assert_eq!(Vec::from_iter(texts.iter().map(String::len)), accepted);
+    node.stop().await;
+}

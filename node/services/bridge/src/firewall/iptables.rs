@@ -79,6 +79,11 @@ pub(super) fn script(subnet: Subnet, edits: &[Edit<'_>]) -> String {
                 "{position} {interface} {bridge}{state} -m comment --comment {comment} -j ACCEPT\n"
             );
         }
+        if let Some(comment) = &edit.names {
+            text += &format!(
+                "-I {chain} 1 -i {bridge} -o {bridge} -m conntrack --ctstate DNAT -m comment --comment {comment} -j ACCEPT\n"
+            );
+        }
     }
     text + "COMMIT"
 }
@@ -122,12 +127,13 @@ mod tests {
 
     #[test]
     fn exceptions_are_added_once_moved_and_removed() {
-        let own = changes(DROP, Wanted::Exceptions);
+        let added = changes(DROP, Wanted::Exceptions);
+        let own = added.replace("-I FORWARD 1", "-A FORWARD");
         let (other, deleted) = (own.replace("0ad4", "0ad5"), own.replace("-A ", "-D "));
         let listed = format!("{DROP}{own}{other}");
         assert_eq!(changes(&listed, Wanted::Exceptions), "");
         assert_eq!(changes(&listed, Wanted::Nothing), deleted);
         let moved = changes(&format!("{listed}{METADATA}"), Wanted::Exceptions);
-        assert_eq!(moved, deleted + &own);
+        assert_eq!(moved, deleted + &added);
     }
 }

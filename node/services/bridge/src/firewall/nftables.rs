@@ -130,6 +130,11 @@ pub(super) fn script(table: &str, subnet: Subnet, edits: &[Edit<'_>]) -> String 
             text +=
                 &format!("{position} {interface} {bridge:?}{state} accept comment {comment:?}\n");
         }
+        if let Some(comment) = &edit.names {
+            text += &format!(
+                "insert rule {table} {chain} iifname {bridge:?} oifname {bridge:?} ct status dnat accept comment {comment:?}\n"
+            );
+        }
     }
     text
 }

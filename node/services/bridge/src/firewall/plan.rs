@@ -2,6 +2,7 @@
 //!
 //! Exceptions for forwarded packets override only the default of a chain. They come after the
 //! operator's own rules, so a rule that keeps containers from some address stays in force.
+//! Only calls by name within the bridge come first, as they do on their way to the proxy.
 
 use crate::subnet::Subnet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,6 +81,8 @@ pub(super) struct Edit<'a> {
     pub(super) insert: Vec<Exception>,
     /// The rule that will follow them, and its index after the deletions. None: they are appended.
     pub(super) before: Option<(usize, &'a Rule)>,
+    /// The comment of a further rule at the top, which accepts calls by name within the bridge.
+    pub(super) names: Option<String>,
 }
 
 impl Hook {
@@ -145,7 +148,11 @@ impl Table {
             let comment = exception.comment(subnet);
             reached[start..].iter().any(|rule| rule.comment == comment)
         };
-        if delete.len() == insert.len() && insert.iter().all(is_placed) {
+        let names =
+            (hook == Hook::Forward && !insert.is_empty()).then(|| format!("{prefix}_names"));
+        if delete.len() == insert.len() + usize::from(names.is_some())
+            && insert.iter().all(is_placed)
+        {
             return None;
         }
         let index = reached[..start].iter().filter(|rule| !is_own(rule)).count();
@@ -153,6 +160,7 @@ impl Table {
             chain: name,
             delete,
             insert,
+            names,
             before: others.get(index).map(|rule| (index, *rule)),
         })
     }

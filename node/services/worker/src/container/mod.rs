@@ -1,7 +1,7 @@
 //! Runs tasks as containers, with an installed OCI runtime (`crun`, `runc`). Tasks without an image
 //! run as processes.
 //!
-//! The runtime runs in the foreground, one process per attempt. It and the container's own
+//! Each attempt has a [`shim`], which starts the runtime. The shim and the container's own
 //! processes carry the attempt's marker. So containers are awaited and found again in the same way
 //! as the processes of [`crate::process`], which also provides directories, logs and volumes. Other
 //! operations are commands of the runtime, with the container's name, which is derived from worker,
@@ -14,7 +14,7 @@
 //! ```
 //!
 //! A container with a lease ends with its worker: the watchdog tells the runtime to kill the
-//! container before it kills the runtime.
+//! container before it kills the shim.
 //!
 //! Map: `image`, manifests and configurations (pure); `tree`, path lookup that stays inside a
 //! directory; `layers`, archives to directories; `stack`, their merged view; `store`, the cache,
@@ -387,7 +387,7 @@ impl ContainerExecutor {
     /// All running containers of this worker.
     async fn running_containers(&self) -> Result<Vec<RunningAttempt>, String> {
         let prefix = self.mark_prefix();
-        // The oldest process with a marker is the runtime; the others are in the container.
+        // The oldest process with a marker is the ancestor of all others.
         let found = self.process.marked_attempts(&prefix, handle).await;
         found.map_err(|error| format!("cannot list running containers: {error}"))
     }

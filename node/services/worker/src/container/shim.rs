@@ -31,6 +31,8 @@ pub struct Options {
     pub terminal_dir: Option<PathBuf>,
     /// Set if the runtime exits after the start although there is no terminal.
     pub pid_file: Option<PathBuf>,
+    /// Where the shim records the exit code, in place of a keeper. Needs `pid_file`.
+    pub exit_file: Option<PathBuf>,
 }
 
 impl ContainerExecutor {

@@ -22,7 +22,7 @@ impl ContainerExecutor {
         named.unwrap_or("TERM").to_owned()
     }
 
-    /// Sends a signal to a container; if the runtime cannot deliver it, to the runtime itself.
+    /// Sends a signal to a container; if the runtime cannot deliver it, to the attempt's process.
     pub(super) async fn signal_container(&self, key: Key, process: ProcessId, signal: Signal) {
         let (name, direct) = match signal {
             Signal::Term | Signal::Stop(_) => {

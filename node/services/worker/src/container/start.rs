@@ -13,7 +13,7 @@ use crate::network::Attachment;
 use crate::task::types::{ExecutorError, ProcessHandle};
 use base::sync::lock;
 use rt::processes;
-use rt::processes::{Command, ExitInfo, ProcessId};
+use rt::processes::{Command, ExitInfo, KillWith, ProcessId};
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,7 +72,7 @@ impl ContainerExecutor {
         }
     }
 
-    /// The command that runs the container of an attempt in the foreground.
+    /// The command that runs the container of an attempt.
     fn run(&self, assignment: &Assignment, key: Key) -> Command {
         let (dir, bundle) = (self.process.task_dir(key.task), self.bundle(key.task));
         let id = self.id(key);
@@ -82,7 +82,7 @@ impl ContainerExecutor {
         let mut run = vec!["--log", &log, "run", "--bundle", &at, "--pid-file", &pid];
         if assignment.spec.container.tty {
             run.extend(shim::TERMINAL_ARGUMENTS);
-        } else if self.keeps_cgroup(assignment) {
+        } else if self.is_detached() {
             run.push("--detach");
         }
         run.push(&id);
@@ -105,11 +105,10 @@ impl ContainerExecutor {
         }
     }
 
-    /// A runtime in the foreground deletes the cgroup, which has the evidence of a kill for memory.
-    fn keeps_cgroup(&self, assignment: &Assignment) -> bool {
-        self.shim.is_some()
-            && self.runtime.is_root()
-            && assignment.spec.resources.limits.memory_bytes > 0
+    /// Whether the runtime exits after the start, and leaves the container to the shim. In the
+    /// foreground it costs memory, and deletes the cgroup, which has the evidence of an OOM kill.
+    fn is_detached(&self) -> bool {
+        self.shim.is_some() && self.runtime.is_root()
     }
 
     fn shim_options(&self, assignment: &Assignment) -> shim::Options {
@@ -125,9 +124,10 @@ impl ContainerExecutor {
             logs: Some((self.process.task_dir(assignment.task), limits)),
             stdin_open: container.stdin_open,
             pid_file: self
-                .keeps_cgroup(assignment)
+                .is_detached()
                 .then(|| self.bundle(assignment.task).join(shim::PID_FILE)),
             terminal_dir: container.tty.then(|| self.bundle(assignment.task)),
+            exit_file: None,
         }
     }
 
@@ -176,7 +176,12 @@ impl ContainerExecutor {
             Ok(command)
         });
         let mut command = command.await?;
-        self.add_shim(&mut command, &self.shim_options(&assignment));
+        let mut options = self.shim_options(&assignment);
+        if self.is_detached() && command.kill_with == KillWith::None {
+            // The command would get a keeper for this file, which costs as much as the shim.
+            options.exit_file = command.exit_file.take();
+        }
+        self.add_shim(&mut command, &options);
 
         self.process.put_secrets(key.task, secrets, owner).await?;
         if self.runtime.is_root() && owner.is_none() && !assignment.spec.secrets.is_empty() {
@@ -256,7 +261,7 @@ impl ContainerExecutor {
                 }
                 Some(ended) => return Err(ended),
                 None if is_there => return Ok(()),
-                None => pause = (pause * 2).min(longest),
+                None => pause = (pause + pause / 8).min(longest),
             }
         }
     }

@@ -38,7 +38,7 @@ words() { sed 's/.*"args":\[\([^]]*\)\].*/\1/' "$1" | tr ',' '\n' | tr -d '"'; }
 verb=$1; shift
 while [ $# -gt 1 ]; do
   case "$1" in --bundle) bundle=$2; shift 2;; --pid-file) pidfile=$2; shift 2;; --process) process=$2; shift 2;;
-  --force) shift;; *) break;; esac
+  --force|--detach) shift;; *) break;; esac
 done
 note="$root/$1"; IFS='
 '

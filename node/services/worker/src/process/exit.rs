@@ -9,7 +9,7 @@ impl ProcessExecutor {
     }
 
     /// How the attempt of `task` with the marker `mark` has ended: as `ended` says, or else as its
-    /// keeper has recorded.
+    /// keeper or shim has recorded.
     pub(crate) async fn exit(
         &self,
         task: TaskId,

@@ -16,12 +16,13 @@ use crate::disk::Disk;
 use crate::task::Task;
 use crate::traffic::certificates::Certificates;
 use base::types::{ClusterId, ServiceId, TaskId, WorkerId};
+use proxy::forwarding::Attempt;
 use proxy::tunnel::Access;
 use proxy::{Backend, Named, Service, Table, WorkerState};
 use rt::Clock;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -46,6 +47,8 @@ pub(crate) struct Local {
     upstreams: BTreeMap<u16, (ServiceId, Named)>,
     /// See [`Table::containers`].
     containers: BTreeMap<IpAddr, ServiceId>,
+    /// See [`Table::attempts`].
+    attempts: BTreeMap<Ipv4Addr, Attempt>,
     /// See [`Table::classes`].
     classes: BTreeMap<ServiceId, service::class::Class>,
     /// Ports on which containers listen in the network of the worker. The proxy cannot have them.
@@ -75,6 +78,17 @@ impl Local {
                 local
                     .starting
                     .push((own.service, own.task, local_backend(own)));
+            }
+            if let Some(container) = &own.container
+                && task.handle().is_some()
+                && !task.is_beyond_signals()
+            {
+                let attempt = Attempt {
+                    task: own.task,
+                    number: task.attempts(),
+                    networks: own.spec.networks(),
+                };
+                local.attempts.insert(container.address, attempt);
             }
             local.add_ports(own);
             local.classes.insert(own.service, own.spec.class);
@@ -283,6 +297,7 @@ impl Catalog {
             services: self.services.iter().map(service).collect(),
             upstreams: local.upstreams.clone(),
             containers: local.containers.clone(),
+            attempts: local.attempts.clone(),
             classes: local.classes.clone(),
             peers: self.workers.clone(),
             worker_addresses: self.worker_addresses(),

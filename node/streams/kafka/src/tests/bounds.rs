@@ -5,7 +5,7 @@
     reason = "each test builds the runtime it runs on"
 )]
 
-use super::broker::{BATCH_BYTES, OneKey, OneTopic, PARTITIONS, TOPIC};
+use super::broker::{BATCH_BYTES, OneKey, OneTopic, PARTITIONS, TOPIC, WITHOUT_QUORUM};
 use crate::apis::*;
 use crate::messages::cluster::*;
 use crate::messages::groups::*;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use stream_log::records::{self, ProducerStamp, Record};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 /// A request without its length.
 pub(super) fn encode(key: i16, version: i16, request: &impl Wire) -> Bytes {
@@ -57,9 +57,7 @@ async fn ask<A: Wire>(broker: &Arc<OneTopic>, key: i16, version: i16, request: &
             account.reservation(Purpose::Requests),
         ),
     );
-    let Reply::Answer(bytes) = handle(&context, &session, caller, Duration::ZERO, request)
-        .await
-        .await
+    let Reply::Answer(bytes) = handle(&context, &session, caller, Duration::ZERO, request).await
     else {
         panic!("the request is answered");
     };
@@ -286,25 +284,68 @@ async fn consumers_that_do_not_read_share_the_memory_for_answers() {
     freed.expect("answers are long again");
 }
 
-/// Sends `count` single records and a request for metadata without waiting. Checks that the broker
-/// gets `expected` of them before the first sync, and that all answers come in order.
-async fn check_pipeline(limits: Limits, count: usize, expected: usize) {
-    let (env, broker) = (real::env("n1").unwrap(), Arc::new(OneTopic::default()));
-    let (_tasks, address) = serve(&broker, &env, limits).await;
+/// A request with one record.
+fn produce(index: i32, acks: i16) -> Bytes {
     let batch = records::encode(&[Record::default()], ProducerStamp::NONE);
     let request = ProduceRequest {
-        acks: -1,
+        acks,
         topic_data: vec![ProduceTopic {
             topic_id: Default::default(),
             name: TOPIC.to_owned(),
             partition_data: vec![ProducePartition {
-                index: 0,
+                index,
                 records: Some(batch.into()),
             }],
         }],
         ..ProduceRequest::default()
     };
-    let mut requests = vec![encode(PRODUCE, 9, &request); count];
+    encode(PRODUCE, 9, &request)
+}
+
+/// The error code and the offset in the next response.
+async fn produced(answers: &mut (impl AsyncRead + Unpin)) -> (i16, i64) {
+    let mut bytes = vec![0; answers.read_i32().await.unwrap() as usize];
+    answers.read_exact(&mut bytes).await.unwrap();
+    let answer: ProduceResponse = decode(PRODUCE, 9, bytes.into());
+    let partition = &answer.responses[0].partition_responses[0];
+    (partition.error_code, partition.base_offset)
+}
+
+#[tokio::test]
+async fn each_request_of_a_burst_has_its_own_outcome_whatever_follows() {
+    let (stuck, malformed) = (produce(WITHOUT_QUORUM, 1), produce(0, 1).slice(..30));
+    for (last, closes) in [(stuck, false), (malformed, true)] {
+        let (env, broker) = (real::env("n1").unwrap(), Arc::new(OneTopic::default()));
+        broker.is_synced.send_replace(true);
+        let (_tasks, address) = serve(&broker, &env, Limits::default()).await;
+        let requests = [(0, 1), (1, 1), (0, 7), (0, 0), (1, 1), (0, 1)];
+        let requests = requests.map(|(index, acks)| produce(index, acks));
+        let mut burst: Vec<u8> = Vec::new();
+        for request in requests.into_iter().chain([last]) {
+            burst.extend(i32::try_from(request.len()).unwrap().to_be_bytes());
+            burst.extend(request);
+        }
+        let mut client = env.net.connect(&address).await.unwrap();
+        client.write_all(&burst).await.unwrap();
+        let invalid = stream::ErrorCode::InvalidRequiredAcks.number();
+        let receiving = async {
+            // This broker numbers all batches, and gets those of each partition in one call.
+            for expected in [(0, 0), (0, 3), (invalid, -1), (0, 4), (0, 2)] {
+                assert_eq!(produced(&mut client).await, expected);
+            }
+            assert!(!closes || client.read_u8().await.is_err());
+        };
+        let done = env.clock.timeout(Duration::from_secs(30), receiving).await;
+        done.expect("no response waits for a later request");
+    }
+}
+
+/// Sends `count` single records and a request for metadata without waiting. Checks that the broker
+/// gets `expected` of them before the first sync, and that all answers come in order.
+async fn check_pipeline(limits: Limits, count: usize, expected: usize) {
+    let (env, broker) = (real::env("n1").unwrap(), Arc::new(OneTopic::default()));
+    let (_tasks, address) = serve(&broker, &env, limits).await;
+    let mut requests = vec![produce(0, -1); count];
     requests.push(encode(METADATA, 9, &MetadataRequest::default()));
     let stream = env.net.connect(&address).await.unwrap();
     let (mut answers, mut out) = tokio::io::split(stream);
@@ -326,11 +367,7 @@ async fn check_pipeline(limits: Limits, count: usize, expected: usize) {
         assert_eq!(broker.lookups.load(Ordering::Relaxed), 0);
         broker.is_synced.send_replace(true);
         for offset in 0..count as i64 {
-            let mut bytes = vec![0; answers.read_i32().await.unwrap() as usize];
-            answers.read_exact(&mut bytes).await.unwrap();
-            let answer: ProduceResponse = decode(PRODUCE, 9, bytes.into());
-            let partition = &answer.responses[0].partition_responses[0];
-            assert_eq!((partition.error_code, partition.base_offset), (0, offset));
+            assert_eq!(produced(&mut answers).await, (0, offset));
         }
         assert!(answers.read_i32().await.unwrap() > 0);
         assert_eq!(broker.lookups.load(Ordering::Relaxed), 1);

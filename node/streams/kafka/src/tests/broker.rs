@@ -25,6 +25,8 @@ use tokio::sync::watch;
 
 pub(crate) const TOPIC: &str = "a";
 pub(crate) const PARTITIONS: usize = 100;
+/// A partition that acknowledges nothing.
+pub(crate) const WITHOUT_QUORUM: i32 = 99;
 /// The least that a read returns. Partitions have no end.
 pub(crate) const BATCH_BYTES: usize = 100;
 
@@ -135,19 +137,23 @@ impl Broker for OneTopic {
 
     fn produce(
         &self,
-        _: &TopicPartition,
+        place: &TopicPartition,
         _: TopicId,
-        _: ValidBatch,
-    ) -> BoxFuture<'static, Result<Produced, ErrorCode>> {
-        let base_offset = self.proposed.fetch_add(1, Ordering::Relaxed) as i64;
+        batches: Vec<ValidBatch>,
+    ) -> BoxFuture<'static, ProduceResults> {
+        if place.partition == WITHOUT_QUORUM {
+            return Box::pin(std::future::pending());
+        }
+        let first = self.proposed.fetch_add(batches.len(), Ordering::Relaxed);
         let mut is_synced = self.is_synced.subscribe();
         Box::pin(async move {
             is_synced.wait_for(|is_synced| *is_synced).await.unwrap();
-            Ok(Produced {
-                base_offset,
+            let produced = (first..first + batches.len()).map(|offset| Produced {
+                base_offset: offset as i64,
                 append_time_ms: -1,
                 start: 0,
-            })
+            });
+            produced.map(Ok).collect()
         })
     }
 

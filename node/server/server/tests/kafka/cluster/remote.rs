@@ -312,8 +312,8 @@ async fn many_remote_partitions_do_not_delay_a_local_one() {
             let records = batch(&[&text(offset)], NONE);
             let records = ValidBatch::new(records, 0).unwrap();
             broker
-                .produce(&place(partition), TopicId::NONE, records)
-                .await
+                .produce(&place(partition), TopicId::NONE, vec![records])
+                .await[0]
                 .unwrap();
         }
         request.topics[0].partitions.push(FetchPartition {
