@@ -2,7 +2,7 @@
 //! parts are killed, stopped and isolated.
 //!
 //! This is a single test, because starting the fleet is expensive. Each timeout is a bound from
-//! docs/use/orchestration.md, section 7, plus a margin for a slow machine. Tasks write their
+//! docs/reference/orchestration.md, section 7, plus a margin for a slow machine. Tasks write their
 //! process ids, so that the operating system and not the cluster proves that nothing was restarted.
 
 use crate::common::{PROGRAM, Server, ask, free_ports, leader, logged, three, whole};

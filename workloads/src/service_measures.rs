@@ -375,9 +375,9 @@ fn pause(policy: &Restart, restarts: u32) -> Duration {
 }
 
 /// Longest time for which two processes may run in one slot without faults
-/// (docs/use/orchestration.md, section 3): until the newer one is ready and has run for the monitor
-/// time, plus the grace period of the older one and a reserve for messages. In a ramp, the older
-/// one stays for all steps.
+/// (docs/reference/orchestration.md, section 3): until the newer one is ready and has run for the
+/// monitor time, plus the grace period of the older one and a reserve for messages. In a ramp, the
+/// older one stays for all steps.
 fn slot_overlap_max(specs: &BTreeMap<String, Arc<Spec>>, newer: &TaskProcess) -> Duration {
     // A service that was removed meanwhile had the default times.
     let default = Arc::new(Spec::new("", &[]));

@@ -1,5 +1,5 @@
 //! Planted bugs of workers, of their executors, and of their protocol with managers
-//! (docs/use/orchestration.md).
+//! (docs/reference/orchestration.md).
 
 use super::executor::ExecutorBug;
 use super::peer_proxy::PeerProtocolBug;

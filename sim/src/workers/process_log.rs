@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use workloads::ledger::{Launch, TaskProcess};
 
-/// A worker's clock may lose one part in this many (docs/use/orchestration.md, section 3).
+/// A worker's clock may lose one part in this many (docs/reference/orchestration.md, section 3).
 const DRIFT: u32 = 100;
 
 /// Every process of every task of a run. A clone is the same log.

@@ -1,5 +1,6 @@
 //! Checks that rollouts, drains and rebalancing leave enough tasks: the scheduler stops a serving
-//! task only if wanted − unavailable slots still serve (docs/use/orchestration.md, section 7).
+//! task only if wanted − unavailable slots still serve (docs/reference/orchestration.md, section
+//! 7).
 //!
 //! A plan is applied later than it was made. Meanwhile tasks may start or fail, and services may
 //! change. So a stop is wrong only if it is wrong in each state that the plan can have used.

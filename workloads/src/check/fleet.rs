@@ -1,5 +1,5 @@
 //! Checks every state of services, tasks and workers that a manager has, and every change between
-//! two states, against the contract (docs/use/orchestration.md).
+//! two states, against the contract (docs/reference/orchestration.md).
 //!
 //! | rule | section |
 //! |---|---|

@@ -1,6 +1,6 @@
 //! Checks the processes that really ran ([`crate::ledger`]) against the contract.
 //!
-//! | rule | section of docs/use/orchestration.md |
+//! | rule | section of docs/reference/orchestration.md |
 //! |---|---|
 //! | a single-writer volume never has two writers at the same time | 3 (U-9) |
 //! | two processes run in one slot only during a replacement, which ends | 3 |

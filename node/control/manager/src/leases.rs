@@ -11,7 +11,8 @@ use scheduler::model;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Clocks may drift by 1/`DRIFT_DIVISOR` against each other (docs/use/orchestration.md, section 3).
+/// Clocks may drift by 1/`DRIFT_DIVISOR` against each other (docs/reference/orchestration.md,
+/// section 3).
 const DRIFT_DIVISOR: u32 = 100;
 
 /// Lease expiry times, by the leader's monotonic clock.

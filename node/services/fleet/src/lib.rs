@@ -11,7 +11,7 @@
 //! [`recent`], what the last commands have touched; [`counts`] and [`explain`], the state of a
 //! service for people.
 //!
-//! No code here uses a clock, a disk or the network. `docs/use/orchestration.md` is the
+//! No code here uses a clock, a disk or the network. `docs/reference/orchestration.md` is the
 //! contract.
 
 pub mod acme;

@@ -9,7 +9,7 @@
 //! Every manager would compute the same result for the same [`ClusterView`] and [`LeaderContext`];
 //! only the leader does.
 //!
-//! `docs/use/orchestration.md` is the contract. Read it first; this page says how the code
+//! `docs/reference/orchestration.md` is the contract. Read it first; this page says how the code
 //! implements it.
 //!
 //! # Reading order

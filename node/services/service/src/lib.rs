@@ -1,8 +1,8 @@
 //! Services: their specifications, and the states of their tasks.
 //!
 //! The API, the command line, files and the log share one definition: a specification is sent and
-//! stored as the JSON of [`Spec`], so no conversion can lose anything. `docs/use/orchestration.md`
-//! defines all terms.
+//! stored as the JSON of [`Spec`], so no conversion can lose anything.
+//! `docs/reference/orchestration.md` defines all terms.
 //!
 //! Reading order: [`spec`], what an operator writes, with `spec_serde`; [`check`], validation that
 //! reports all errors; [`constraint`], placement constraints; [`ports`], [`routes`] and

@@ -1,4 +1,4 @@
-//! The states of a task and their order (docs/use/orchestration.md, section 2).
+//! The states of a task and their order (docs/reference/orchestration.md, section 2).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,7 @@
 //! The worker runs the tasks assigned to it, with or without a connection to managers.
 //!
-//! `docs/use/orchestration.md` states the guarantees; this page explains how the worker keeps them.
+//! `docs/reference/orchestration.md` states the guarantees; this page explains how the worker keeps
+//! them.
 //!
 //! # Overview
 //!

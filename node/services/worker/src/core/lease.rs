@@ -1,5 +1,5 @@
 //! The worker's view of its lease: the right to run tasks of services that ask for one
-//! (docs/use/orchestration.md, section 3).
+//! (docs/reference/orchestration.md, section 3).
 //!
 //! Answered heartbeats grant the lease. It counts from the time before the heartbeat was sent, so
 //! the worker's end of the lease is never later than the managers'. It is never stored: after a

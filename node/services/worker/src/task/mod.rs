@@ -1,10 +1,10 @@
 //! The life cycle of one task on a worker, as a pure state machine: [`Task::step`] takes an input
 //! and the time and returns effects.
 //!
-//! The **state** is what the worker reports; it only moves forward (docs/use/orchestration.md,
-//! section 2). The **phase** is what the worker does with the task's process; it repeats with each
-//! attempt. A crash with a local restart changes the phase and the number of attempts, but not the
-//! state.
+//! The **state** is what the worker reports; it only moves forward
+//! (docs/reference/orchestration.md, section 2). The **phase** is what the worker does with the
+//! task's process; it repeats with each attempt. A crash with a local restart changes the phase and
+//! the number of attempts, but not the state.
 //!
 //! Invariants, asserted here or checked by the properties in `tests`:
 //! - An attempt starts only after the previous one has ended.

@@ -1,4 +1,4 @@
-//! A worker comes back: one test per row of section 6 of `docs/use/orchestration.md`.
+//! A worker comes back: one test per row of section 6 of `docs/reference/orchestration.md`.
 
 use super::*;
 use service::Desired;
