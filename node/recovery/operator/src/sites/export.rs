@@ -1,5 +1,5 @@
-//! Exports what a fenced site has and the new primary may lack. `docs/operate/sites.md` has the
-//! format.
+//! Exports what a fenced site has and the new primary may lack. `docs/operate/site-failover.md`
+//! has the format.
 
 use super::export_topics::{self, put_bytes};
 use api_types::Call;
