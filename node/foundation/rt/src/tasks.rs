@@ -1,4 +1,7 @@
 //! Async tasks that belong to one node and end with it.
+//!
+//! The simulator runs many nodes in one process, so a node cannot count on process exit to clean up
+//! after it. A task that outlived its node would keep using that node's sockets and files.
 
 use super::net::BoxFuture;
 use crate::real::ExecutorThread;
@@ -12,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 /// How an environment other than production runs async tasks.
 pub trait SpawnerDriver: Send + Sync {
-    /// Wraps `work`, which the code at `place` has started.
+    /// Wraps `work`. `place` is the source location that spawned it.
     fn wrap(
         &self,
         work: BoxFuture<'static, ()>,
@@ -46,9 +49,11 @@ impl Spawner {
         }
     }
 
-    /// A spawner for work that may hold up its executor. In production its tasks run on a new
-    /// thread, which ends when the last clone is dropped.
+    /// A spawner for work that may block its executor. In production its tasks run on a new thread,
+    /// which exits when the last clone is dropped.
     pub fn on_new_thread(&self, name: &'static str) -> Self {
+        // Only production has a consensus thread. Elsewhere the tasks stay on the current runtime,
+        // because a real thread would make a simulated run nondeterministic.
         let has_threads = self.consensus.is_some();
         Spawner {
             executor: has_threads.then(|| Arc::new(ExecutorThread::new(name))),
@@ -80,7 +85,6 @@ impl Spawner {
 /// tasks themselves.
 const LOOK_LEN_MIN: usize = 64;
 
-/// Handles of started tasks.
 #[derive(Default)]
 struct TaskHandles {
     /// Some of them may have finished.
@@ -90,7 +94,7 @@ struct TaskHandles {
 }
 
 impl TaskHandles {
-    /// Adds `task`; removes finished tasks from time to time.
+    /// Adds `task`. Doubling the threshold keeps the amortized cost of the cleanup constant.
     fn add(&mut self, task: JoinHandle<()>) {
         if self.tasks.len() >= self.look_at {
             self.tasks.retain(|task| !task.is_finished());
@@ -111,7 +115,7 @@ pub struct TaskGroup {
     spawner: Spawner,
 }
 
-/// Work that [`TaskGroup::finish`] waits for, until this is dropped.
+/// A guard that makes [`TaskGroup::finish`] wait until it is dropped.
 pub struct Unfinished(Arc<watch::Sender<usize>>);
 
 impl Drop for Unfinished {
@@ -129,8 +133,8 @@ impl TaskGroup {
         }
     }
 
-    /// The same group, but its new tasks run on the executor of consensus. In production that is a
-    /// thread of its own, so that no client can delay a heartbeat. Sockets and timers belong to the
+    /// The same group, but its new tasks run on the consensus executor. In production that is a
+    /// dedicated thread, so that no client can delay a heartbeat. Sockets and timers belong to the
     /// executor on which they were created.
     pub fn on_consensus(&self) -> TaskGroup {
         let mut group = self.clone();
@@ -160,6 +164,8 @@ impl TaskGroup {
     /// Like [`TaskGroup::spawn`], for work that [`TaskGroup::finish`] waits for.
     #[track_caller]
     pub fn spawn_unfinished(&self, work: impl Future<Output = ()> + Send + 'static) {
+        // Counted before the task starts. Otherwise `finish` could return before its first poll. If
+        // the task is cancelled, the guard is dropped with it.
         let unfinished = self.unfinished();
         let work: BoxFuture<'static, ()> = Box::pin(work);
         self.spawn(async move {
@@ -168,6 +174,7 @@ impl TaskGroup {
         });
     }
 
+    /// Registers work outside of a task that an orderly stop must wait for.
     pub fn unfinished(&self) -> Unfinished {
         self.unfinished.send_modify(|count| *count += 1);
         Unfinished(Arc::clone(&self.unfinished))
@@ -180,7 +187,8 @@ impl TaskGroup {
         unfinished.wait_for(|count| *count == 0).await.ok();
     }
 
-    /// Starts a task outside of the group: the one that stops the group and reports the result.
+    /// Starts a task outside the group. This is for the task that stops the group and reports the
+    /// result: as a member it would be cancelled by its own call.
     #[track_caller]
     pub fn detach(&self, work: impl Future<Output = ()> + Send + 'static) {
         // The handle is not needed: no one waits for this task.
@@ -190,6 +198,8 @@ impl TaskGroup {
     /// Cancels all tasks of the group and waits until they have ended.
     pub async fn stop(&self) {
         self.stop.cancel();
+        // One handle at a time, so that the lock is not held across the await, and tasks that are
+        // spawned in the meantime are awaited too.
         loop {
             let next = lock(&self.running).tasks.pop();
             let Some(task) = next else { return };
