@@ -14,24 +14,27 @@
 //! `anchor` file. A segment is an array of 512-byte sectors. One call of [`Wal::append`] writes one
 //! *batch*: it starts at a new sector and occupies consecutive sectors of one segment. Records too
 //! large for a segment become a chain of batches that is valid only as a whole. So no sector is
-//! written again after it was synced, and a power cut can only damage what was being written.
+//! written again after it was synced, and a power cut can only affect what was being written.
 //!
 //! Segments are created before they are needed, filled with zeros, and recycled after trimming. So
 //! an append changes neither a file length nor the directory, which makes `fdatasync` cheap. A
 //! recycled file still holds its old sectors. Each sector stores the number of its segment, and a
 //! file is only reused under a greater number, so old sectors are always recognised.
 //!
-//! # Torn tail or damage
+//! # Torn tail or corruption
 //!
-//! In both cases the log stops being readable somewhere. Three facts distinguish them.
+//! In both cases the log stops being readable somewhere, but they need opposite treatment. A torn
+//! tail was never acknowledged and can be discarded. Discarding corrupt data would silently take
+//! back votes and acknowledgements (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based
+//! Storage", FAST 2018). Three facts distinguish them.
 //!
 //! 1. Every sector has a checksum over all of its bytes. A disk writes a sector whole or not at
 //!    all, so after a power cut it holds the new or the old contents, both with a valid checksum. A
-//!    wrong checksum is therefore damage, wherever a batch could have been. (A device that tears
-//!    inside a sector is reported as damaged, which is the safe mistake.)
+//!    wrong checksum is therefore corruption, wherever a batch could have been. (A device that
+//!    tears inside a sector is reported as corrupt, which is the safe mistake.)
 //! 2. Every sector records the last batch that was synced when the sector was written. The greatest
 //!    such number is the *floor*. Recovery accepts batches in order until one is incomplete. If it
-//!    stops below the floor, synced data is missing: damage. If it stops at or above the floor, it
+//!    stops below the floor, synced data is missing: corruption. If it stops at or above it, it
 //!    found a torn tail, in whatever order the sectors after it reached the disk, even if a later
 //!    unsynced batch is complete and an earlier one is not.
 //! 3. The anchor records which segments must exist and how long the newest one is, and raises the
@@ -40,7 +43,7 @@
 //!
 //! A torn tail is overwritten with zeros and synced before anything is written after it. Its batch
 //! numbers can then be reused, because no sectors are left that could be mistaken for the new
-//! batch. A damaged log is never changed: `open` returns an error with a [`DamagedLog`] and no
+//! batch. A corrupt log is never changed: `open` returns an error with a [`DamagedLog`] and no
 //! `Wal`, so a node cannot vote or acknowledge writes based on it. The node moves the directory
 //! away and rejoins as a learner under a new incarnation.
 //!
@@ -76,7 +79,7 @@
 //! # Reading order
 //!
 //! `sector` and `record` (encoding), `retention` (which records are still needed), `scan` (reading
-//! and damage detection), `recover` (opening), this file (writing), `read` (reading entries back),
+//! and verifying), `recover` (opening), this file (writing), `read` (reading entries back),
 //! `trim`, `slow_entries`, `tail`, `anchor`, `segment`, `disk`, `inspect`.
 //!
 //! # Caveats
@@ -86,7 +89,7 @@
 //!   opens clean and shorter. If only some sectors arrived, that looks like a torn tail. No log
 //!   without a second copy can do better. Likewise, zeros or old sectors over the end of the newest
 //!   segment hide the loss of all batches there: one page has up to eight.
-//! - Two damaged places can hide each other in rare cases (both anchor slots stale and the newest
+//! - Two corruptions can mask each other in rare cases (both anchor slots stale and the newest
 //!   segment missing).
 //! - Opening reads the whole log and keeps all entries in memory; entries share the memory of their
 //!   batch. [`Wal::open_with_tail`] keeps only the last ones.
@@ -144,24 +147,25 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Fewest sectors of a segment.
+/// Minimum size of a segment, in sectors.
 const SEGMENT_SECTORS_MIN: u64 = 8;
 
-/// With debug assertions, one batch in so many is decoded again before it is written.
+/// With debug assertions, every batch whose number is a multiple of this is decoded again before it
+/// is written.
 const ROUND_TRIP_INTERVAL: u64 = 32;
 
 /// The number of a batch. Numbers increase by one. Only the number of a torn batch is used again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Batch(pub u64);
 
-/// The first damage found in a log.
+/// The first corruption found in a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
     /// Segment number; zero for the anchor.
     pub segment: u64,
     /// Offset in the segment file, bytes.
     pub offset: u64,
-    /// Description for people.
+    /// Human-readable description.
     pub detail: String,
 }
 
@@ -175,9 +179,9 @@ impl fmt::Display for Damage {
 /// The state in which a log was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveryStatus {
-    /// Whole, with nothing after its end.
+    /// Intact, with nothing after its end.
     Clean,
-    /// Whole, followed by sectors of a batch that was being written when the node stopped. The
+    /// Intact, followed by sectors of a batch that was being written when the node stopped. The
     /// batch was never acknowledged.
     TornTail {
         /// The first batch that is incomplete.
@@ -208,7 +212,7 @@ impl fmt::Display for RecoveryStatus {
     }
 }
 
-/// The readable part of a damaged log. It shows which node this was, and must not be used to take
+/// The readable part of a corrupt log. It shows which node this was, and must not be used to take
 /// part in the cluster. So it is deliberately neither a [`Recovered`] nor convertible into one.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DamagedLog {
@@ -231,8 +235,8 @@ impl DamagedLog {
         self.genesis.as_ref()
     }
 
-    /// The groups, up to the damage. Hard states written after it are unknown, so no vote and no
-    /// acknowledgement may be based on these.
+    /// The groups, up to the corruption. Hard states written after it are unknown, so no vote and
+    /// no acknowledgement may be based on these.
     pub fn groups_before_damage(&self) -> &BTreeMap<GroupId, GroupLog> {
         &self.groups
     }
@@ -244,7 +248,7 @@ pub enum Error {
     /// Synced data is missing or changed. Call [`quarantine`] and rejoin under a new incarnation.
     #[error("the log is damaged: {}", .0.damage)]
     Damaged(Box<DamagedLog>),
-    /// A newer version of this program wrote the log: use that version. Nothing was changed.
+    /// A newer version of Seaworthy wrote the log: use that version. Nothing was changed.
     #[error(
         "{file} has format version {version}, but this program reads only up to {}: run the newer version",
         sector::VERSION
@@ -291,7 +295,8 @@ impl Error {
         Error::Open { doing, source }
     }
 
-    /// An error while preparing a segment of `bytes`.
+    /// Classifies an error while preparing a segment of `bytes`. A shortage is safe to retry,
+    /// because no byte of the batch has been written yet.
     fn preparing(source: io::Error, bytes: u64) -> Error {
         if is_shortage(&source) {
             Error::Full { bytes, source }
@@ -361,12 +366,15 @@ impl Wal {
         }
         self.encode(records)?;
         let sectors = sector::sectors_for(self.payload.len()) as u64;
+        // Everything that can fail harmlessly comes before the first write: reserving space, and
+        // checking the records against the log. The caller can then retry after a full disk.
         let segment = self.prepare_segments(sectors)?;
         let staged = self
             .retention
             .stage(records, segment)
             .map_err(Error::Invalid)?;
         self.write_payload("writing a batch", sectors, segment)?;
+        // Only now, so that the retention never describes records that the log does not have.
         self.retention.commit(staged);
         Ok(Batch(self.next_batch - 1))
     }
@@ -397,7 +405,8 @@ impl Wal {
         self.retention.release(group, through);
     }
 
-    /// Ensures that a segment is prepared before the current one is full.
+    /// Ensures that a segment is prepared before the current one is full, so that no append has to
+    /// wait for a new file to be filled with zeros.
     pub fn prepare_spare(&mut self) -> Result<(), Error> {
         match self.spare_job()? {
             Some(job) => {
@@ -431,14 +440,19 @@ impl Wal {
     /// Adds a finished spare as the next segment to use.
     pub fn adopt_spare(&mut self, spare: Spare) -> Result<(), Error> {
         self.check_not_poisoned()?;
+        // The number is assigned here and not when the job starts, because an append may have
+        // created segments while the job ran.
         let number = self.next_number();
         let renamed = self.dir.rename(&spare.name, &segment::name(number));
         if renamed.is_err() {
-            // The next spare has another name. If this fails too, the next opening removes it.
+            // The next spare gets another name, so this file would leak. If the removal fails too,
+            // the next `open` removes it.
             drop(self.dir.remove(&spare.name));
         }
         let bytes = self.options.segment_bytes;
         self.poison_on_error(renamed.map_err(|error| Error::preparing(error, bytes)))?;
+        // The name must be durable before a batch goes into the file. Syncing a file does not sync
+        // its directory entry, so a power cut could otherwise take acknowledged batches.
         let synced = self.dir.sync();
         self.poison_on_io_error("naming a segment", synced)?;
         let file = spare.file;
@@ -460,7 +474,7 @@ impl Wal {
         }
     }
 
-    /// The snapshot mark of `group`, and the bytes that the log has at least after that entry.
+    /// The snapshot mark of `group`, and a lower bound on the bytes of log after that entry.
     pub fn bytes_after_mark(&self, group: GroupId) -> (Index, u64) {
         let (mark, segment) = self.retention.segment_after_mark(group);
         let newest = self.segments.back().map_or(0, |segment| segment.number);
@@ -469,7 +483,8 @@ impl Wal {
         (mark, whole.map_or(0, bytes))
     }
 
-    /// Ends the use of the log, because its directory will be opened again. Every later call fails.
+    /// Retires this handle before the directory is opened again, so that the log never has two
+    /// writers. Every later call fails.
     pub fn retire(&mut self) {
         let why = || "it is being opened again".to_owned();
         self.poisoned.get_or_insert_with(why);
@@ -482,6 +497,8 @@ impl Wal {
 
     fn encode(&mut self, records: &[Record]) -> Result<(), Error> {
         self.payload.clear();
+        // A mark that contradicts the log empties it. Recovery cannot see the contradiction once
+        // the old entries are trimmed, so a `Restart` record states it explicitly.
         let restarts = self.retention.marks_that_restart(records);
         for (place, record) in records.iter().enumerate() {
             if let (true, Record::SnapshotMark { group, .. }) = (restarts.contains(&place), record)
@@ -504,6 +521,8 @@ impl Wal {
         if self.fits(sectors) {
             return Ok(self.segments.back().map_or(0, |segment| segment.number));
         }
+        // A batch never straddles two segments. If it does not fit, it starts in a new one, and the
+        // rest of the current segment stays unused.
         let each = self.options.segment_bytes / SECTOR as u64;
         let needed = sectors.div_ceil(each);
         while (self.prepared.len() as u64) < needed {
@@ -530,7 +549,8 @@ impl Wal {
         let written = self.write(&payload, sectors);
         self.payload = payload;
         self.poison_on_io_error(doing, written)?;
-        // Trimming deletes a segment by what the retention says is in it.
+        // Trimming trusts the retention's record of what each segment holds. If that were wrong, it
+        // would delete entries that are still needed.
         assert_eq!(self.segment_of(first_batch), Some(segment));
         Ok(())
     }
@@ -557,7 +577,7 @@ impl Wal {
         let ready = self.prepared.pop_front();
         let Prepared { number, file } =
             ready.expect("prepare_segments has prepared enough segments");
-        // Recovery takes a gap in the numbers for the end of the log.
+        // Recovery treats a gap in the numbers as the end of the log.
         assert!(
             self.segments
                 .back()
@@ -579,6 +599,8 @@ impl Wal {
         let like = Header {
             segment: segment.number,
             batch: self.next_batch,
+            // This is how recovery tells corruption from a torn tail: any sector that survives
+            // proves that all batches up to this number were durable.
             synced: self.synced,
             continues,
             index: 0,
@@ -586,7 +608,8 @@ impl Wal {
         };
         self.frames.clear();
         sector::frame(payload, like, &mut self.frames);
-        // A file that grows needs more than `fdatasync`, and space that nobody has reserved.
+        // A write past the end would grow the file: the sync would have to flush metadata too, and
+        // the disk could fill up in the middle of a batch.
         assert!(self.tail * SECTOR as u64 + self.frames.len() as u64 <= segment.bytes);
         segment.dirty = true;
         segment
@@ -600,14 +623,15 @@ impl Wal {
     fn sync_now(&mut self) -> io::Result<()> {
         // After a failed sync the kernel may have dropped the data, and report success now.
         assert!(self.poisoned.is_none());
+        // Several segments are dirty if the log has moved on to a new one since the last sync.
         for segment in self.segments.iter_mut().filter(|segment| segment.dirty) {
             segment.file.sync()?;
             segment.dirty = false;
         }
         self.syncs += 1;
         self.synced = self.next_batch - 1;
-        // Before the sync is reported: otherwise the loss of a whole new segment would go
-        // undetected.
+        // The anchor must list a new segment before the sync is reported. Otherwise the loss of
+        // that whole file would go undetected.
         let newest = self.segments.back().map_or(0, |segment| segment.number);
         if newest != self.anchor.claim().newest_segment {
             self.write_anchor()?;
@@ -617,7 +641,8 @@ impl Wal {
 
     /// Writes the current segments and the last synced batch to the anchor.
     fn write_anchor(&mut self) -> io::Result<()> {
-        // If the anchor required what a power cut can lose, a torn tail would count as damage.
+        // If the anchor required data that a power cut can still lose, recovery would report a
+        // harmless torn tail as corruption.
         assert!(self.segments.iter().all(|segment| !segment.dirty));
         let old = self.anchor.claim();
         let first = self.segments.front();
@@ -647,8 +672,8 @@ impl Wal {
         Some(segment.number)
     }
 
-    /// Panics if the next opening would not find the segments as they are known here. Everything
-    /// must be synced.
+    /// Panics if the next `open` would not find the segments as they are recorded in memory.
+    /// Everything must be synced.
     fn check_invariants(&self) {
         let claim = self.anchor.claim();
         assert!(claim.synced <= self.synced);

@@ -1,12 +1,12 @@
 //! Opens a log: replays it, checks it, and repairs its end.
 //!
-//! Nothing is written before the log is known to be undamaged. Then, in this order:
+//! Nothing is written before the log is known to be intact. Then, in this order:
 //! 1. A torn tail is overwritten with zeros.
 //! 2. Batches that are not proven to be synced are written again, unchanged. A failed sync may have
 //!    left them in memory only, and the next sync would not report that.
 //! 3. Both are synced.
 //! 4. The anchor is written.
-//! 5. Trimmed segments are removed. The claim that trims them may have been in memory only.
+//! 5. Trimmed segments are removed. Until step 4, their trim may have been in memory only.
 //!
 //! A crash at any point leaves a log that opens with the same contents.
 
@@ -46,7 +46,7 @@ pub struct Recovered {
     pub groups: BTreeMap<GroupId, GroupLog>,
     /// After [`Wal::open_with_tail`], the entries of its group right before those in `groups`.
     pub skipped: Vec<SkippedEntry>,
-    /// `Clean` or `TornTail`. A damaged log is reported as [`Error::Damaged`].
+    /// `Clean` or `TornTail`. A corrupt log is reported as [`Error::Damaged`].
     pub verdict: RecoveryStatus,
     /// Number of live segments.
     pub segments: usize,
@@ -54,7 +54,7 @@ pub struct Recovered {
     pub bytes: u64,
 }
 
-/// Builds the groups from records.
+/// Rebuilds the log of each group by replaying the records in order.
 #[derive(Debug, Default)]
 pub(super) struct Replay {
     pub(super) retention: Retention,
@@ -64,6 +64,8 @@ pub(super) struct Replay {
 
 impl Replay {
     pub(super) fn apply(&mut self, batch: BatchLocation, record: Record) -> Result<(), String> {
+        // The writer uses the same retention code to decide what a record truncates, so replay
+        // cannot disagree with it.
         let effect = self.retention.apply(&record, batch.place.segment)?;
         match record {
             Record::Genesis(genesis) => self.genesis = Some(genesis),
@@ -88,7 +90,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Panics if the caller would get another end of a group's log than the writer continues.
+    /// Panics if the entries that the caller gets end somewhere else than where the writer will
+    /// continue the group's log.
     fn check_invariants(&self) {
         for (group, log) in &self.groups {
             let ranges = self.retention.locate(*group, Index(0), Index(u64::MAX));
@@ -102,6 +105,8 @@ impl Replay {
 }
 
 impl GroupLog {
+    /// Applies a record's effect, then appends its entries. The files are append-only, so entries
+    /// that Raft has overwritten are still in them and are dropped here.
     fn take(&mut self, effect: Effect, mut entries: Vec<record::Entry>) {
         match effect {
             Effect::Unchanged => {}
@@ -116,7 +121,7 @@ impl GroupLog {
 }
 
 impl Wal {
-    /// Opens the log in `path`, or creates one. A damaged log is left unchanged and reported as
+    /// Opens the log in `path`, or creates one. A corrupt log is left unchanged and reported as
     /// [`Error::Damaged`]. No [`Wal`] exists for it, so nothing can be written to it.
     pub fn open(path: &Path, options: Options) -> Result<(Wal, Recovered), Error> {
         Wal::open_with_tail(path, options, GroupId(0), u64::MAX)
@@ -157,10 +162,11 @@ impl Wal {
     }
 }
 
-/// Returns an undamaged log, and turns a damaged one into an error that holds what is readable.
+/// Passes an intact log through, and turns a corrupt one into an error that holds what is readable.
 fn check_damage(found: Scan, replay: &mut Replay) -> Result<Scan, Error> {
     let damage = match &found.verdict {
         RecoveryStatus::Damaged(damage) => damage.clone(),
+        // Every batch can be intact while a group still lacks entries that it needs.
         _ => match replay.retention.check_gaps() {
             Ok(()) => return Ok(found),
             Err(detail) => Damage {
@@ -180,7 +186,7 @@ fn check_damage(found: Scan, replay: &mut Replay) -> Result<Scan, Error> {
 }
 
 fn repair(dir: Dir, options: Options, found: &Scan, live: Retention) -> io::Result<Wal> {
-    // A damaged log is evidence, and a repair would make it look whole.
+    // A corrupt log is evidence, and a repair would make it look intact.
     assert!(!matches!(found.verdict, RecoveryStatus::Damaged(_)));
     repair_files(&dir, found)?;
     let anchor = match found.claim {
@@ -204,6 +210,7 @@ fn repair(dir: Dir, options: Options, found: &Scan, live: Retention) -> io::Resu
         segments,
         prepared,
         next_batch: found.last_batch.max(anchor.claim().first_batch - 1) + 1,
+        // True because `repair_files` has just rewritten and synced every unproven batch.
         synced: found.last_batch,
         anchor,
         retention: live,
@@ -216,6 +223,8 @@ fn repair(dir: Dir, options: Options, found: &Scan, live: Retention) -> io::Resu
     // Twice, so that both slots are new and valid, whatever they were before.
     wal.write_anchor()?;
     wal.write_anchor()?;
+    // Last, because a durable anchor that still required these files would make their absence look
+    // like corruption.
     remove_trimmed(&wal.dir, found, first)?;
     Ok(wal)
 }
@@ -233,13 +242,17 @@ pub(super) fn repair_files(dir: &Dir, found: &Scan) -> io::Result<()> {
         let zeros = vec![0; row.len() * SECTOR];
         handle(dir, &mut files, row[0])?.write_at(&zeros, row[0].offset())?;
     }
+    // Reading a batch does not prove that it is durable: it may have come from the page cache.
+    // After a failed sync the kernel can mark such pages clean, so another sync would skip them.
+    // Writing them again makes them dirty.
     let mut bytes = Vec::new();
     for batch in &found.maybe_unsynced {
         bytes.clear();
         bytes.resize(batch.count as usize * SECTOR, 0);
         let file = handle(dir, &mut files, batch.place)?;
         file.read_at(&mut bytes, batch.place.offset())?;
-        // After a failed sync, the kernel may drop a page and read the old one from the disk.
+        // The kernel may have evicted such a page since the scan, and returned the old contents
+        // from the disk. The batch was already replayed, so the whole `open` must be repeated.
         if !is_batch(&bytes, batch) {
             return Err(io::Error::other(format!(
                 "batch {} changed while the log was opened: start again",
@@ -303,6 +316,7 @@ fn remove_trimmed(dir: &Dir, found: &Scan, first: u64) -> io::Result<()> {
     }
 }
 
+/// Removes temporary files, such as a spare segment that a crash interrupted.
 fn remove_unfinished(dir: &Dir) -> io::Result<()> {
     for name in dir
         .names()?
@@ -325,6 +339,8 @@ fn open_prepared(
     let newer = found.files.iter().copied().filter(|number| *number >= next);
     for number in Vec::from_iter(newer) {
         let file = open_segment(dir, number)?;
+        // The writer needs consecutive numbers and the configured size. These files hold no
+        // accepted batch, so removing one loses nothing.
         if number == next && file.len()? == segment_bytes {
             prepared.push_back(Prepared { number, file });
             next += 1;

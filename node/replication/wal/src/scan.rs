@@ -3,9 +3,11 @@
 //! Batches are numbered without gaps and stored consecutively. Recovery accepts them in order and
 //! stops at the first incomplete one. Every sector and the anchor also record the last synced batch
 //! at the time they were written; the greatest such number is the *floor*. If reading stopped below
-//! the floor, synced data is missing: damage. Otherwise, everything after the end was never
-//! acknowledged: a torn tail. A wrong checksum is damage wherever a batch could have been.
-//! Read-only.
+//! the floor, synced data is missing and the log is corrupt. Otherwise, everything after the end
+//! was never acknowledged: a torn tail. A wrong checksum is corruption wherever a batch could have
+//! been.
+//!
+//! This module only reads. `recover` repairs the log once the verdict is known.
 
 use super::anchor::{AnchorFile, Claim};
 use super::disk::Dir;
@@ -15,7 +17,6 @@ use super::{Damage, Error, RecoveryStatus, anchor, segment};
 use base::disk_error::is_unreadable;
 use std::collections::BTreeMap;
 
-/// Position of a sector.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
     pub(super) segment: u64,
@@ -79,13 +80,15 @@ pub(super) struct Scan {
 }
 
 /// Reads the log in `dir` and passes every record of every accepted batch, in order, to `visit`. An
-/// error of `visit` counts as damage.
+/// error of `visit` counts as corruption.
 pub(super) fn scan(
     dir: &Dir,
     visit: &mut dyn FnMut(BatchLocation, Record) -> Result<(), String>,
 ) -> Result<Scan, Error> {
     let files = segment::list(dir).map_err(Error::reading("the directory"))?;
     let found = anchor::read(dir)?;
+    // Only a directory with neither anchor nor segments is a new log. Segments without an anchor
+    // are corruption: nothing proves that they are complete.
     if found == AnchorFile::Missing && files.is_empty() {
         return Ok(Scanner::new(Claim::default(), visit).finish(None, files));
     }
@@ -98,6 +101,7 @@ pub(super) fn scan(
         scanner.damage(Position::default(), "the anchor file is missing or damaged");
     }
     let mut bytes = Vec::new();
+    // Files before the first segment were trimmed. A crash may have prevented their removal.
     for number in files.iter().filter(|at| **at >= claim.first_segment) {
         let opened = dir.file(&segment::name(*number), false);
         let read = opened.and_then(|file| match file {
@@ -106,6 +110,8 @@ pub(super) fn scan(
         });
         match read {
             Ok(()) => scanner.segment(*number, &bytes)?,
+            // A bad sector does not go away. As an I/O error it would stop the node at every start;
+            // as corruption it lets the node quarantine the log and rejoin.
             Err(error) if is_unreadable(&error) => {
                 let at = Position {
                     segment: *number,
@@ -121,7 +127,7 @@ pub(super) fn scan(
 
 /// Reads the segments from the beginning of `start` to the segment `through`, and passes every
 /// record to `visit`. Ends early at the first missing file, and after a segment if `is_done`. Does
-/// not look for damage: the log was checked when it was opened. `bytes` is a buffer.
+/// not look for corruption: the log was checked when it was opened. `bytes` is a buffer.
 pub(super) fn read_segments(
     dir: &Dir,
     start: Claim,
@@ -145,7 +151,8 @@ pub(super) fn read_segments(
     Ok(())
 }
 
-/// Builds a claim for a log without an anchor, so that the remaining files can be read.
+/// Builds a claim for a log without an anchor. The log is corrupt either way, but the remaining
+/// files may still tell which node this was.
 fn claim_without_anchor(dir: &Dir, files: &[u64]) -> Result<Claim, Error> {
     let mut claim = Claim::default();
     let Some(first) = files.first() else {
@@ -187,8 +194,11 @@ struct Scanner<'a> {
     /// True after a record could not be decoded. No later batch is accepted.
     broken: bool,
     segments: BTreeMap<u64, ScannedSegment>,
+    /// Accepted batches that no later sector has proven to be synced so far.
     unproven: Vec<BatchLocation>,
+    /// Valid sectors outside the accepted batches: a torn tail, or what follows a corruption.
     orphans: Vec<OrphanSector>,
+    /// Sectors with a wrong checksum, or with the number of a later segment.
     bad: Vec<Position>,
     damage: Option<Damage>,
 }
@@ -217,7 +227,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Records the damage, if it is the first.
+    /// Records a corruption. Only the first is kept, because later ones may be its consequences.
     fn damage(&mut self, at: Position, detail: &str) {
         self.damage.get_or_insert_with(|| Damage {
             segment: at.segment,
@@ -230,6 +240,8 @@ impl<'a> Scanner<'a> {
         self.check_length(number, bytes.len() as u64);
         let sectors = bytes.len() / SECTOR;
         let mut at = 0;
+        // Read every sector, also past the first incomplete batch. A later sector may prove that
+        // this batch had been synced, which turns a torn tail into corruption.
         while at < sectors {
             let place = Position {
                 segment: number,
@@ -250,7 +262,8 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// If the newest segment loses its end, no sector is left that proves the batches there.
+    /// Detects a truncated newest segment. The sectors that would prove the lost batches are gone
+    /// with them, so only the length in the anchor can show it.
     fn check_length(&mut self, segment: u64, bytes: u64) {
         let expected = self.claim.newest_bytes;
         if segment == self.claim.newest_segment && bytes < expected {
@@ -271,6 +284,7 @@ impl<'a> Scanner<'a> {
         !self.broken && first && header.batch == self.next_batch && (behind || next)
     }
 
+    /// Accepts a complete batch, and delivers its records unless its chain continues.
     fn accept(&mut self, place: Position, header: &Header, payload: Vec<u8>, bytes: u64) {
         let batch = BatchLocation {
             batch: header.batch,
@@ -294,6 +308,8 @@ impl<'a> Scanner<'a> {
         let floor = self.floor;
         self.unproven.retain(|location| location.batch > floor);
         self.unproven.push(batch);
+        // A single batch is a chain of one. Records are delivered only at the end of the chain, so
+        // that one append is recovered whole or not at all.
         let chain = match self.chain.take() {
             Some(mut chain) => {
                 chain.payload.extend_from_slice(&payload);
@@ -319,6 +335,8 @@ impl<'a> Scanner<'a> {
                 let mut records = records.into_iter();
                 records.try_for_each(|record| (self.visit)(batch, record))
             });
+        // The checksums matched, so this is not a torn write. Skipping the batch would leave a hole
+        // in the log, so nothing after it is accepted.
         if let Err(why) = delivered {
             self.broken = true;
             self.damage(batch.place, &why);
@@ -329,6 +347,7 @@ impl<'a> Scanner<'a> {
     fn record_unused(&mut self, place: Position, sector: Sector<'_>) -> Result<(), Error> {
         match sector {
             Sector::Blank => {}
+            // Not corruption: after a downgrade the log is intact and must not be quarantined.
             Sector::Newer(version) => {
                 return Err(Error::NewerVersion {
                     file: segment::name(place.segment),
@@ -336,6 +355,7 @@ impl<'a> Scanner<'a> {
                 });
             }
             Sector::Valid(header, _) if header.segment == place.segment => {
+                // Its own batch is not accepted, but its header still proves what had been synced.
                 self.floor = self.floor.max(header.synced);
                 self.orphans.push(OrphanSector { place, header });
             }
@@ -349,10 +369,13 @@ impl<'a> Scanner<'a> {
     fn finish(mut self, claim: Option<Claim>, files: Vec<u64>) -> Scan {
         self.drop_open_chain();
         let last_batch = self.next_batch.saturating_sub(1);
-        // Only the first damage is reported, so check for the most specific one first.
+        // Only the first corruption is reported, so the most specific check comes first.
         self.check_bad_sectors();
         self.check_orphans(last_batch);
         self.check_floor(last_batch, &files);
+        // The numbers of torn batches are used again, so their sectors must be cleared: a later
+        // scan could mistake them for part of the new batch. Bad sectors after the end are harmless
+        // now, but would count as corruption once the log reaches them.
         let loose = self.orphans.iter().map(|orphan| orphan.place);
         let rot = self.bad.iter().copied().filter(|at| *at >= self.end);
         let cut = loose.chain(rot).collect();
@@ -390,6 +413,7 @@ impl<'a> Scanner<'a> {
             .retain(|_, segment| segment.first_batch < first.batch);
     }
 
+    /// Turns the sectors of a dropped batch into orphans, so that the repair clears them.
     fn detach(&mut self, location: BatchLocation) {
         for index in 0..location.count {
             let place = Position {
@@ -408,6 +432,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
+    /// Reports corruption if the accepted batches end below the floor: synced data is missing.
     fn check_floor(&mut self, last_batch: u64, files: &[u64]) {
         if self.floor <= last_batch {
             return;
@@ -430,6 +455,8 @@ impl<'a> Scanner<'a> {
         self.damage(at, &detail);
     }
 
+    /// A crash leaves orphans only of batches after the last accepted one. A second copy of an
+    /// earlier batch's sector means that a write went to the wrong place.
     fn check_orphans(&mut self, last_batch: u64) {
         let old = self
             .orphans
@@ -445,9 +472,9 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// A wrong checksum is damage where the last synced batch could have been: at the end, at the
-    /// start of the next segment, or inside a batch of which other sectors exist. Elsewhere it hit
-    /// a stale sector, which is harmless.
+    /// A wrong checksum is corruption where the last synced batch could have been: at the end, at
+    /// the start of the next segment, or inside a batch of which other sectors exist. Elsewhere it
+    /// hit a stale sector, which is harmless.
     fn check_bad_sectors(&mut self) {
         let end = self.end;
         let next = Position {
@@ -505,6 +532,8 @@ fn batch_payload(first: &Header, bytes: &[u8]) -> Option<Vec<u8>> {
     }
     let mut payload = Vec::with_capacity(count * super::sector::PAYLOAD_MAX);
     for (index, sector) in (0_u32..).zip(sectors.take(count)) {
+        // A valid checksum is not enough: after a power cut, a sector may still hold intact
+        // contents from the file's previous use.
         let expected = Header { index, ..*first };
         match classify(sector) {
             Sector::Valid(header, part) if header == expected => payload.extend_from_slice(part),
