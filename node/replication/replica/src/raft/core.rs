@@ -65,7 +65,7 @@ pub struct Core {
     rng: ChaCha8Rng,
     /// Bounds of the election timeout, ticks.
     election_ticks: (usize, usize),
-    /// The timeout that we set last; if raft-rs has another one, it has drawn a new one.
+    /// The timeout that we set last. If raft-rs has a different one, it has drawn its own.
     timeout_ticks: usize,
     /// Role, term and leader last reported in a `Ready`.
     reported: (Role, Term, NodeId),
@@ -112,8 +112,8 @@ impl Core {
         let config = Config {
             id: settings.id.0,
             election_tick: timing.election_ticks_min,
-            // raft-rs draws a timeout of more than a year, which is none of ours. So we see that it
-            // has drawn, and draw from our stream (`reset_election_timeout`).
+            // raft-rs draws timeouts from process entropy, which a seed cannot replay. This range
+            // makes its draws recognizable, and `reset_election_timeout` replaces them.
             min_election_tick: timing.election_ticks_min,
             max_election_tick: usize::MAX >> 1,
             heartbeat_tick: timing.heartbeat_ticks,
@@ -122,10 +122,12 @@ impl Core {
             max_inflight_msgs: settings.append_inflight_max,
             max_uncommitted_size: settings.uncommitted_bytes_max,
             max_committed_size_per_ready: 4 << 20,
+            // A leader without a quorum steps down (Raft thesis 6.2), and a node that was cut off
+            // cannot depose a healthy leader with a higher term (9.6).
             check_quorum: true,
             pre_vote: true,
             batch_append: true,
-            // Lease reads depend on clocks; this node never does.
+            // Lease-based reads would make safety depend on clocks.
             read_only_option: ReadOnlyOption::Safe,
             // The next append carries the commit index, or [`Core::broadcast_commit`] sends it:
             // this saves a message and a response for each follower.
@@ -169,7 +171,7 @@ impl Core {
 
     /// Advances the profile's clock by one tick.
     pub fn tick(&mut self) {
-        self.reset_election_timeout(); // Time never advances with a timeout of raft-rs.
+        self.reset_election_timeout(); // Never tick with a timeout that raft-rs has drawn.
         self.sync_ticks = if self.unsynced.is_empty() {
             0
         } else {
@@ -204,7 +206,7 @@ impl Core {
         }
     }
 
-    /// Lets this member, which has no log, accept nothing but a snapshot at `index` or later.
+    /// Makes this member, which has no log, accept nothing but a snapshot at `index` or later.
     pub fn require_snapshot(&mut self, index: Index) {
         self.raw.raft.pending_request_snapshot = index.0;
     }
@@ -231,9 +233,9 @@ impl Core {
         }
     }
 
-    /// Whether this node can campaign. raft-rs panics if a node campaigns whose state is behind the
-    /// start of its log, because it still installs a snapshot, or if a node wins as the only voter
-    /// before its log is synced. A leader without state could not apply anything.
+    /// Whether this node can campaign. raft-rs panics if a node campaigns while it is still
+    /// installing a snapshot (its state is behind the start of its log), or if it wins as the only
+    /// voter before its log is synced. A leader without state could not apply anything.
     fn may_campaign(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         self.has_installed_state()
@@ -265,9 +267,8 @@ impl Core {
             return;
         }
         if message.get_msg_type() == MessageType::MsgReadIndex && self.role() != Role::Leader {
-            // raft-rs would forward it in the requester's name, and the next leader rejects
-            // messages whose sender is not the one they name. The requester repeats it when it
-            // learns of the new leader.
+            // raft-rs would forward it with the requester as sender, and the leader rejects a
+            // sender that is not the connection's peer. The requester retries at the new leader.
             return;
         }
         if message.get_msg_type() == MessageType::MsgSnapshot
@@ -283,8 +284,7 @@ impl Core {
         }
         let matched = (message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject)
             .then_some((message.from, message.index));
-        // raft-rs rejects messages from unknown or removed peers; there is nothing to do about
-        // them.
+        // raft-rs rejects messages from unknown or removed peers, which needs no action.
         self.raw.step(message).ok();
         if let Some((from, index)) = matched {
             self.end_requested_snapshot(from, index);
@@ -293,8 +293,8 @@ impl Core {
         self.reset_election_timeout();
     }
 
-    /// The member `from` has confirmed the entry at `index`. If it had requested a snapshot, it has
-    /// it now: raft-rs does not notice that if the member had the entry before.
+    /// Ends the snapshot request of `from`, which has acknowledged `index` and so has received the
+    /// snapshot. raft-rs does not notice that if the member already had that entry.
     fn end_requested_snapshot(&mut self, from: u64, index: u64) {
         let Some(progress) = self.raw.raft.mut_prs().get_mut(from) else {
             return;
@@ -309,15 +309,15 @@ impl Core {
         }
     }
 
-    /// Proposes one entry; returns its index.
+    /// Appends one entry and returns its index. It may still be overwritten until it commits.
     pub fn propose(&mut self, context: Vec<u8>, data: Vec<u8>) -> Result<Index, Error> {
         self.require_leader()?;
         self.raw.propose(context, data).map_err(convert_error)?;
         Ok(Index(self.raw.raft.raft_log.last_index()))
     }
 
-    /// Proposes a configuration change; returns its index. Refused until the previous change is
-    /// confirmed.
+    /// Proposes a configuration change and returns its index. Refused until the previous one is
+    /// confirmed: quorums overlap only if configurations differ by one voter (Raft thesis 4.1).
     pub fn propose_change(
         &mut self,
         context: Vec<u8>,
@@ -428,7 +428,7 @@ impl Core {
             && (log.last_index(), log.committed) == (message.commit, message.commit)
     }
 
-    /// A heartbeat with `context` for each other member, which has the whole log.
+    /// A heartbeat with `context` for each other member. They must all have the whole log.
     pub fn heartbeats(&self, context: &'static [u8]) -> Vec<Message> {
         let conf = self.configuration();
         let members = conf.voters.into_iter().chain(conf.learners);
@@ -454,8 +454,8 @@ impl Core {
         self.raw.mut_store().release(Index(through), memory_bytes);
     }
 
-    /// The next entries of members that need entries which are only on disk, if raft-rs has asked
-    /// for some since the last call.
+    /// The first entry that each lagging member needs from the disk. Empty unless raft-rs has asked
+    /// for such entries since the last call.
     pub fn missed_entries(&self) -> BTreeSet<Index> {
         let log = self.raw.store();
         if !log.missed() {
@@ -536,9 +536,8 @@ impl Core {
             reads: ready.take_read_states(),
             ..Ready::default()
         };
-        // Only a node that is not the leader has them. Appends are from the term that it has just
-        // lost: they may be merged, and the log to correct them may already be that of its
-        // successor.
+        // Only a non-leader holds messages back, so these appends are from a term that it just
+        // lost. They may be merged, and its log may be too new to correct them: drop them.
         let is_append = |message: &mut Message| message.get_msg_type() == MessageType::MsgAppend;
         work.persisted_messages
             .extract_if(.., is_append)
@@ -559,10 +558,10 @@ impl Core {
         let hard_state = self.raw.raft.hard_state();
         let promise = (hard_state.term, hard_state.vote);
         let fresh = promise != self.last_vote;
-        // A new commit index is not worth a write by itself, because the node learns it again. But
-        // a node that starts with a later configuration change in its log than the last one it
-        // knows to be committed must have a record of the previous commit. Otherwise it counts
-        // votes by a configuration that is two changes old.
+        // A new commit index alone needs no write: the leader sends it again after a restart. The
+        // commit of a configuration change does. Otherwise a node could restart with a later change
+        // in its log but no record of this commit, and count votes by a configuration that is two
+        // changes old.
         let changed = self.find_change();
         if fresh || changed || !work.entries.is_empty() || work.snapshot.is_some() {
             let voted = fresh && hard_state.vote != 0;
@@ -575,9 +574,8 @@ impl Core {
             self.last_vote_number = work.number;
         }
         if self.last_vote_number > self.durable.0 {
-            // Only a single voter leads before its term is durable. After a power loss it would
-            // lead the same term again with other entries, so no other node may receive these
-            // entries earlier.
+            // Only a sole voter can lead before its term is durable. After a power loss it would
+            // lead the same term again with different entries, so none may leave before the sync.
             let early = std::mem::take(&mut work.messages);
             work.persisted_messages.splice(0..0, early);
         } else if self.responds_before_sync() {
@@ -626,7 +624,7 @@ impl Core {
         Index(self.raw.raft.raft_log.committed)
     }
 
-    /// Voters and learners in effect, sorted by id: they are part of the replicated state, but the
+    /// Voters and learners in effect, sorted by id. They are part of the replicated state, and the
     /// order in raft-rs depends on the history of the process.
     pub fn configuration(&self) -> ConfState {
         let mut state = self.raw.raft.prs().conf().to_conf_state();
@@ -635,7 +633,8 @@ impl Core {
         state
     }
 
-    /// True if an entry of this term is committed, so that reads and the lease table are valid.
+    /// True if an entry of this term is committed. Until then a new leader's commit index may be
+    /// too low (Raft thesis 6.4), so neither reads nor the lease table are valid.
     pub fn has_committed_in_term(&self) -> bool {
         self.raw.raft.commit_to_current_term()
     }
@@ -673,11 +672,11 @@ impl Core {
         .collect()
     }
 
-    /// Whether heartbeats are answered before the current sync ends. raft-rs holds back all
+    /// Whether heartbeats get a response before the current sync ends. raft-rs holds back all
     /// responses of a follower, but this one promises nothing that the sync makes durable, provided
     /// that the term is durable and the last configuration change as well (see
     /// [`Core::is_change_confirmed`]). Otherwise a sync that takes longer than an election timeout
-    /// would cost a healthy leader its majority. A stalled disk is still noticed.
+    /// would cost a healthy leader its quorum. A stalled disk is still noticed.
     fn responds_before_sync(&self) -> bool {
         self.durable.1 >= self.last_change && self.sync_ticks < self.election_ticks.1 * 2
     }
@@ -702,7 +701,7 @@ impl Core {
         let log = self.raw.store();
         let is_change = |index: &u64| match log.entry(Index(*index)) {
             Some(entry) => entry.get_entry_type() != EntryType::EntryNormal,
-            // Covered by a snapshot.
+            // Compacted into a snapshot, so assume that it was a change.
             None => true,
         };
         let found = (self.searched + 1..=commit).rev().find(is_change);

@@ -67,9 +67,11 @@ pub struct Setup {
     pub log: Log,
     /// Last entry that the state machine has applied.
     pub applied: Index,
-    /// False if the state is lost, except for the log. Then a snapshot of the leader replaces it.
+    /// False if the state is lost and only the log is left. A snapshot from the leader then
+    /// replaces it.
     pub has_state: bool,
-    /// New at each start, so that contexts of an earlier start are never taken for current ones.
+    /// Must be new at each start, so that a proposal or read from before a restart is never
+    /// mistaken for a current one.
     pub nonce: u64,
     /// Random stream of election timeouts.
     pub rng: ChaCha8Rng,
@@ -78,8 +80,8 @@ pub struct Setup {
     pub may_be_quiet: bool,
 }
 
-/// Applied entries stay in memory for followers that lag a little, as long as all entries in memory
-/// have at most this fraction of `Knobs::snapshot_log_bytes`: one in so many.
+/// Applied entries stay in memory for followers that lag a little. All entries in memory may use
+/// `Knobs::snapshot_log_bytes` divided by this number.
 const MEMORY_SHARE: u64 = 16;
 
 /// Last contact with a peer.
@@ -88,7 +90,8 @@ struct PeerContact {
     at: Instant,
     /// True if the peer refuses writes because its disk is nearly full.
     read_only: bool,
-    /// True if its last response to a heartbeat said that it has no state, or still installs it.
+    /// True if its last heartbeat response reported that it has no state, or is still installing
+    /// it.
     lacks_state: bool,
 }
 
@@ -103,7 +106,7 @@ pub struct Replica<M: StateMachine> {
     reads: Reads,
     snapshots: Snapshots,
     catch_ups: CatchUps,
-    /// What becomes binding or is sent when a write is durable.
+    /// Writes that are not durable yet, oldest first, with the messages that wait for them.
     unsynced: VecDeque<Unsynced>,
     /// Writes without records since the last one that became durable.
     empty_writes: usize,
@@ -131,7 +134,8 @@ pub struct Replica<M: StateMachine> {
     transfer_attempts: TransferAttempts,
     quiet: Quiet,
     rejoins: Rejoins,
-    /// True if this node has lost entries that it had acknowledged: it takes part no more.
+    /// True if this node has lost entries that it had acknowledged. It ignores all messages from
+    /// then on: its vote could elect a leader that lacks committed entries.
     is_excluded: bool,
     /// Effects of the current step.
     effects: Vec<Effect<M>>,
@@ -211,6 +215,8 @@ impl<M: StateMachine> Replica<M> {
                 consistency,
                 deadline,
             } => self.read(request, consistency, deadline, now),
+            // Other inputs mostly just change Raft's state in memory. Its work is collected here,
+            // so that many proposals and messages share one write and one append.
             Input::Advance => self.advance(now),
             Input::Persisted(number) => self.on_persisted(number),
             Input::Applied(applied) => self.on_applied(applied, now),
@@ -222,7 +228,7 @@ impl<M: StateMachine> Replica<M> {
                 }
                 self.core.send_read_back(entries);
             }
-            // The follower asks again.
+            // Nothing is lost: the read is started again when Raft next misses these entries.
             Input::EntriesNotRead(first) => _ = self.reading.remove(&first),
             Input::ReleaseMemory => self.core.release_entries(0),
             Input::AnswerChanges => self.answer_changes(),
@@ -260,6 +266,7 @@ impl<M: StateMachine> Replica<M> {
             Input::CheckSnapshots => self.check_snapshots(now),
             Input::FailRequests => self.fail_requests(),
         }
+        // Any input may have made Raft look for entries that are no longer in memory.
         self.read_missed_entries();
         if cfg!(debug_assertions) {
             self.check_invariants();
@@ -272,7 +279,7 @@ impl<M: StateMachine> Replica<M> {
         self.id
     }
 
-    /// The state of Raft, to read.
+    /// Read-only access to the Raft core.
     pub fn raft(&self) -> &Core {
         &self.core
     }
@@ -286,7 +293,7 @@ impl<M: StateMachine> Replica<M> {
         self.applied
     }
 
-    /// Whether everything is applied that was known to be committed at the start.
+    /// Whether the state has caught up with the commit index that this node had at startup.
     pub fn has_applied_known_commit(&self) -> bool {
         self.applied.0 >= self.snapshots.commit_at_start
     }
@@ -303,7 +310,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// The last contact with a leader, if there was none for `span`. None on a leader.
     pub fn leaderless_since(&self, span: Duration, now: Instant) -> Option<Instant> {
-        // After a leader has stepped down, the next `Ready` sets the time.
+        // Right after a step-down the time is stale: only the next `Ready` updates it.
         let leads = self.leads() || self.role.0 == Role::Leader;
         let since = self.last_leader_contact;
         (!leads && now.since(since) >= span).then_some(since)
@@ -339,8 +346,8 @@ impl<M: StateMachine> Replica<M> {
         all
     }
 
-    /// Whether another member can lead the group, and has the state: as far as a follower knows,
-    /// its leader.
+    /// Whether another member has the state and could lead the group. Only a leader knows that for
+    /// certain; a follower assumes it if there is another voter.
     pub fn has_other_copy(&self, now: Instant) -> bool {
         let (last, voters) = (self.core.log().last().0, self.core.configuration().voters);
         let has_copy = |(id, progress): (NodeId, Progress)| {
@@ -355,7 +362,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Whether `peer` has the state, as far as this leader knows. Only then it can lead.
+    /// Whether `peer` has the state, as far as this leader knows. Only then can it lead.
     pub fn peer_has_state(&self, peer: NodeId, progress: &Progress) -> bool {
         progress.snapshot.is_none() && progress.requested == Index(0) && !self.lacks_state(peer)
     }
@@ -389,9 +396,10 @@ impl<M: StateMachine> Replica<M> {
         self.effects.push(Effect::Fail(reason));
     }
 
-    /// Has entries read that followers need and that are only on disk.
+    /// Requests a disk read of the entries that followers need and that have left memory.
     fn read_missed_entries(&mut self) {
         for first in self.core.missed_entries() {
+            // Raft reports the same miss again and again until the entries arrive.
             if self.reading.insert(first) {
                 let last = Index(self.core.log().memory_start().0 - 1);
                 assert!(self.core.log().base().0 < first && first <= last);
@@ -400,10 +408,12 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Passes messages of a peer to Raft. Snapshots are fetched first.
+    /// Passes a peer's messages to Raft. An offered snapshot is held back until its file has been
+    /// fetched: Raft discards its log when it accepts one.
     fn on_messages(&mut self, from: NodeId, messages: Vec<Message>, read_only: bool, now: Instant) {
         let is_response =
             |message: &&Message| message.get_msg_type() == MessageType::MsgHeartbeatResponse;
+        // The sender uses `reject` in a heartbeat response to report that it has no state.
         let lacks_state = match messages.iter().rfind(is_response) {
             Some(response) => response.reject,
             None => self.lacks_state(from),
@@ -413,7 +423,8 @@ impl<M: StateMachine> Replica<M> {
             read_only,
             lacks_state,
         };
-        // A peer that only asks for pre-votes does not hear this leader.
+        // A peer that sends only pre-votes can reach this leader but does not hear it. It must not
+        // count as active.
         let is_pre_vote =
             |message: &Message| message.get_msg_type() == MessageType::MsgRequestPreVote;
         if !self.leads() || messages.is_empty() || !messages.iter().all(is_pre_vote) {
@@ -433,11 +444,12 @@ impl<M: StateMachine> Replica<M> {
             }
             if let Err(invalid) = self.core.validate(&message) {
                 // The leader assumes entries that this node does not have, or contradicts a
-                // committed one: a disk lost data after a sync.
+                // committed one: a disk has lost data after a sync. Raft's safety rests on
+                // acknowledged entries staying durable, so this member must stop taking part.
                 self.is_excluded = true;
                 self.effects.push(Effect::Exclude(invalid.to_string()));
             } else if !self.wakes_for(&message, now) {
-                // Raft needs nothing of this message.
+                // The message only concerns the group's quiet state; Raft does not need it.
             } else if message.get_msg_type() == MessageType::MsgSnapshot {
                 self.on_snapshot_offered(from, message);
             } else if !self.must_refuse(&message) {
@@ -458,10 +470,12 @@ impl<M: StateMachine> Replica<M> {
         now: Instant,
     ) {
         self.wake(now);
+        // The index alone cannot identify the proposal, because a later leader may put another
+        // entry there. The context travels in the entry.
         let context = self.proposals.next_context();
         match self.core.propose(context, command) {
             Ok(index) => {
-                // Not even the only voter commits an entry before its sync.
+                // Even a sole voter must sync an entry before it commits it.
                 assert!(self.leads() && index > self.core.commit());
                 let group = self.group;
                 self.record(Event::Proposed { group, index });
@@ -500,13 +514,14 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Answers requests for configuration changes that are applied here and confirmed. Waiting for
-    /// the confirmation matters: an operator who then stops a removed member cannot leave a group
-    /// behind that finds no leader.
+    /// Responds to configuration changes that are both applied here and confirmed by a majority.
+    /// With an earlier response, an operator who then stops the removed member could leave a group
+    /// behind that cannot elect a leader.
     fn answer_changes(&mut self) {
         if !self.proposals.has_unconfirmed() {
             return;
         }
+        // Only a leader learns what the other members have recorded.
         if !self.leads() {
             self.proposals.fail_unconfirmed(&mut self.effects);
         } else if self.core.is_change_confirmed() {

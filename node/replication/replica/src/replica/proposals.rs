@@ -1,10 +1,13 @@
-//! Proposals in progress, and when their requesters get an answer.
+//! Proposals in progress, and when their requesters get a response.
 //!
 //! A proposal is identified by the nonce of this start and a sequence number, which are part of the
-//! entry's context. The answer follows when an entry is applied at its index: the outcome if it is
-//! the same entry, or "not executed, retry" if another entry took its place (then the proposal can
-//! never commit). Until then the outcome is unknown, and an expired deadline reports that. The
-//! answer to a configuration change follows a little later: when enough members have recorded it.
+//! entry's context. The response follows when an entry is applied at its index: the outcome if it
+//! is the same entry, or "not executed, retry" if another entry took its place (then the proposal
+//! can never commit).
+//!
+//! Until then the outcome is unknown, and an expired deadline reports that. Losing leadership does
+//! not fail a command: the next leader may have the entry and commit it. The response to a
+//! configuration change follows a little later, when a majority has recorded its commit.
 
 use super::{Answer, Effect, Failure, Notice, RequestId};
 use crate::raft::core::{decode_context, encode_context};
@@ -13,7 +16,6 @@ use base::time::Instant;
 use base::types::Index;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A proposal in progress.
 struct Pending {
     request: RequestId,
     /// True for a configuration change.
@@ -50,6 +52,7 @@ impl Proposals {
         }
     }
 
+    /// A context that no other proposal of this node has had, also before a restart.
     pub(super) fn next_context(&mut self) -> Vec<u8> {
         self.sequence += 1;
         encode_context(self.nonce, self.sequence)
@@ -85,13 +88,16 @@ impl Proposals {
         self.pending.len() + self.unconfirmed.len()
     }
 
-    /// Handles an applied entry: answers its proposer, and all others that waited for its index.
+    /// Handles an applied entry: responds to its proposer, and fails all other proposals that
+    /// waited for its index.
     pub(super) fn applied<M: StateMachine>(
         &mut self,
         entry: AppliedEntry<M::Outcome>,
         now: Instant,
         effects: &mut Vec<Effect<M>>,
     ) {
+        // Entries from other nodes, or from before a restart, may carry the same sequence number.
+        // Only the nonce tells them apart.
         let own = decode_context(&entry.context).filter(|(nonce, _)| *nonce == self.nonce);
         if let Some(pending) = own.and_then(|(_, sequence)| self.take(sequence)) {
             // Otherwise the requester gets the outcome of another command.
@@ -106,12 +112,14 @@ impl Proposals {
                 effects.push(Effect::Notify(Notice::Answer(pending.request, answer)));
             }
         }
+        // Only one entry is ever committed at an index. Any other proposal at or below this one was
+        // overwritten and can never commit, so its requester can safely retry.
         self.fail_through(entry.index, Failure::Superseded, effects);
-        // Whoever still waits for this index would wait until the deadline.
+        // A proposal that was left behind here would wait until its deadline.
         debug_assert!(self.by_index.first().is_none_or(|key| key.0 > entry.index));
     }
 
-    /// True if somebody waits for the confirmation of a configuration change.
+    /// True if a requester waits for the confirmation of a configuration change.
     pub(super) fn has_unconfirmed(&self) -> bool {
         !self.unconfirmed.is_empty()
     }
@@ -131,7 +139,8 @@ impl Proposals {
         }
     }
 
-    /// Fails all proposals at or below `index`.
+    /// Fails all proposals at or below `index`. The caller chooses `failure`, because only it knows
+    /// whether they certainly did not commit.
     pub(super) fn fail_through<M: StateMachine>(
         &mut self,
         index: Index,
@@ -160,6 +169,7 @@ impl Proposals {
         };
         let late = self.pending.iter().filter(|(_, pending)| is_over(pending));
         let late: Vec<u64> = late.map(|(sequence, _)| *sequence).collect();
+        // The entry stays in the log and may still commit, so a timeout means "outcome unknown".
         for sequence in late {
             if let Some(pending) = self.take(sequence) {
                 effects.push(failed(&pending, Failure::TimedOut));
@@ -170,7 +180,7 @@ impl Proposals {
         }
     }
 
-    /// Fails all proposals.
+    /// Fails all proposals with an unknown outcome: other members may still commit them.
     pub(super) fn fail_all<M: StateMachine>(&mut self, effects: &mut Vec<Effect<M>>) {
         self.by_index.clear();
         let pending = std::mem::take(&mut self.pending).into_values();

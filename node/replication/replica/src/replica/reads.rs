@@ -1,6 +1,11 @@
 //! Pending reads: linearizable reads are collected into read-index requests, then wait until the
 //! state has reached the confirmed index.
 //!
+//! This is the read-index algorithm of the Raft thesis (6.4). A node cannot simply read its own
+//! state: it may lag, or be a leader that was replaced without knowing it. So the leader notes its
+//! commit index and confirms with a quorum that it still leads. A state that has reached that index
+//! contains every write that was acknowledged before the read began.
+//!
 //! The age of a bounded or local read is the time since the start of the last confirmed request
 //! whose index the state has reached: the response contains every write that was acknowledged
 //! before that start. Requests wait for a leader and its first commit, because raft-rs would drop
@@ -16,28 +21,27 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Read-index requests in progress at a time; more reads wait for the next one. Each request costs
-/// a message to every peer and back, so few large ones serve more reads; a second one keeps reads
-/// going if the first is lost.
+/// Maximum number of read-index requests in flight; further reads wait for the next one. Each
+/// request costs a round trip to every peer, so a few large ones serve more reads than many small
+/// ones. The second keeps reads going if the first is lost.
 const REQUESTS_MAX: usize = 2;
 
-/// A request that takes long is not given up for one that takes as long: after each repetition the
-/// next one comes later, up to this multiple of the usual time.
+/// The retry timeout doubles with each retry, up to this multiple of its minimum. With a fixed
+/// timeout below the round-trip time, every request would be abandoned before its response arrived.
 const RETRY_FACTOR_MAX: u32 = 16;
 
 /// Age from which a local or bounded read also starts a read-index request in the background.
 const REFRESH_AGE: Duration = Duration::from_millis(100);
 
-/// A pending read.
 struct Read {
     request: RequestId,
     /// Time at which the read fails.
     deadline: Instant,
 }
 
-/// A read-index request.
+/// One round of leadership confirmation, shared by a batch of reads.
 struct ReadIndexRequest {
-    /// Time of the request.
+    /// When the request was started, which is after all of its reads arrived.
     started: Instant,
     /// The reads that wait for the request.
     reads: Vec<Read>,
@@ -58,9 +62,9 @@ pub(super) struct Reads {
     waiting: BTreeMap<(Index, u64), ReadIndexRequest>,
     /// The state contains every write that was acknowledged before this time.
     fresh_as_of: Option<Instant>,
-    /// True if a request in the background is needed.
+    /// True if a request should be started even without waiting reads, to keep the age low.
     refresh: bool,
-    /// Twice the time that the last request took, or that the last lost one was waited for.
+    /// Twice the duration of the last request, or twice the wait for the last lost one.
     timeout: Duration,
 }
 
@@ -114,8 +118,11 @@ impl Reads {
         // Only a majority can confirm that no other leader has accepted a write.
         assert!(!at_once || !matches!(consistency, Consistency::Linearizable));
         if at_once {
+            // Refresh ahead of time, so that later bounded reads need not wait for a quorum.
             self.refresh |= age.is_none_or(|age| age > REFRESH_AGE);
         } else {
+            // Never join a request that is in flight: its index may be older than a write that was
+            // acknowledged just before this read arrived.
             self.queued.push(Read { request, deadline });
         }
         at_once
@@ -133,7 +140,7 @@ impl Reads {
             started: now,
             reads: std::mem::take(&mut self.queued),
         };
-        // A late answer to an earlier request must not confirm reads that began after it.
+        // A late response to an earlier request must not confirm reads that began after it.
         assert!(!self.requests.contains_key(&self.sequence));
         self.requests.insert(self.sequence, request);
         Some(encode_context(self.nonce, self.sequence))
@@ -143,6 +150,8 @@ impl Reads {
     /// `index`.
     pub(super) fn confirmed(&mut self, context: &[u8], index: Index, now: Instant) {
         let context = Bytes::copy_from_slice(context);
+        // Sequence numbers start again after a restart. Without the nonce, a delayed response to
+        // the previous process could confirm a new read with an old index.
         let own = decode_context(&context).filter(|(nonce, _)| *nonce == self.nonce);
         if let Some((_, sequence)) = own
             && let Some(request) = self.requests.remove(&sequence)
@@ -152,7 +161,7 @@ impl Reads {
         }
     }
 
-    /// Handles progress of the state up to `applied`.
+    /// Releases the reads whose confirmed index is at most `applied`.
     pub(super) fn applied<M: StateMachine>(
         &mut self,
         applied: Index,
@@ -163,6 +172,8 @@ impl Reads {
                 return;
             }
             let done = first.remove();
+            // The start of the request, not its confirmation: writes that were acknowledged in
+            // between may be missing from the state.
             self.fresh_as_of = self.fresh_as_of.max(Some(done.started));
             if !done.reads.is_empty() {
                 let ready = done.reads.into_iter().map(|read| read.request).collect();
@@ -176,7 +187,8 @@ impl Reads {
         self.fresh_as_of.map(|moment| now.since(moment))
     }
 
-    /// Repeats all requests in a new term: requests of the previous term are not answered.
+    /// Queues the reads of all requests in flight again, because requests of a previous term get no
+    /// response.
     pub(super) fn retry_all(&mut self) {
         let requests = std::mem::take(&mut self.requests).into_values();
         self.queued
@@ -211,11 +223,10 @@ impl Reads {
             Some(*key) == first || !request.reads.is_empty()
         };
         self.waiting.retain(is_needed);
-        // Each read still waits, or has its answer.
+        // No read is dropped silently: each one still waits, or has been failed.
         debug_assert_eq!(count, Some(self.len() + effects.len()));
     }
 
-    /// Fails all reads.
     pub(super) fn fail_all<M: StateMachine>(&mut self, effects: &mut Vec<Effect<M>>) {
         let requests = std::mem::take(&mut self.requests).into_values();
         let waiting = std::mem::take(&mut self.waiting).into_values();

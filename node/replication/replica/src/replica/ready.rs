@@ -1,4 +1,4 @@
-//! Append, sync, send, apply, answer: the order in which a replica carries out the work of Raft.
+//! Append, sync, send, apply, respond: the order in which a replica carries out the work of Raft.
 //!
 //! - *A leader sends entries while it writes them itself* (Raft thesis 10.2.1): its own sync and
 //!   those of the followers run in parallel. Its own copy counts for the majority only after
@@ -6,8 +6,8 @@
 //! - *A follower acknowledges entries after its sync*, and a vote is sent after it is durable: both
 //!   are binding. These messages wait in [`Unsynced`].
 //! - *Entries are applied when they are committed and durable here.*
-//! - *A requester gets its answer after its entry is applied*, so that it can read its own write on
-//!   this node.
+//! - *A requester gets its response after its entry is applied*, so that it can read its own write
+//!   on this node.
 //! - *A slow log does not fill the memory.* The member refuses appends, and keeps only the newest
 //!   of the messages that wait. Raft repeats both. Heartbeats are handled as always.
 
@@ -20,11 +20,11 @@ use base::types::{Index, NodeId, Term};
 use raft::ReadState;
 use raft::eraftpb::{ConfChange, Entry, EntryType, Message, MessageType};
 
-/// Writes without records that a member queues during one sync. They only keep the order of its
-/// messages, and each heartbeat causes one.
+/// Maximum number of empty writes that a member queues during one sync. They only keep its messages
+/// in order, and each heartbeat causes one, so a stalled disk would pile them up.
 pub(super) const EMPTY_WRITES_MAX: usize = 256;
 
-/// What becomes binding or is sent when a write is durable.
+/// A write that is not durable yet, and the messages that must not be sent before it is.
 pub(super) struct Unsynced {
     /// Number of the write.
     number: u64,
@@ -36,10 +36,11 @@ pub(super) struct Unsynced {
 }
 
 impl Unsynced {
-    /// Adds a message. It replaces earlier ones of its kind to the same member, unless it
-    /// acknowledges less than they do.
+    /// Adds a message, replacing earlier ones of the same kind to the same member. An
+    /// acknowledgement of a lower index than one that is already held is dropped instead.
     fn replace_message(&mut self, message: Message) {
-        // Only its context tells an offer of entries from the rejection of a pre-vote.
+        // A pre-vote response that offers entries differs from a plain rejection only in its
+        // context.
         let kind = |held: &Message| (held.to, held.msg_type, held.reject, held.context.is_empty());
         let is_ack = message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject;
         let is_higher = |held: &Message| {
@@ -70,11 +71,14 @@ impl<M: StateMachine> Replica<M> {
 
     /// Takes the next work from Raft, if there is any.
     pub(super) fn advance(&mut self, now: Instant) {
+        // One read-index request covers all reads that have queued up since the last one.
         if self.core.can_read_index()
             && let Some(context) = self.reads.start_request(now)
         {
             self.core.read_index(context);
         }
+        // The disk is stalled and the queue of writes is full. Keep serving heartbeats and reads,
+        // but merge held messages into the last write, so that memory stays bounded.
         if self.empty_writes >= EMPTY_WRITES_MAX
             && let Some(last) = self.unsynced.back_mut()
             && let Some(ready) = self.core.ready_without_write()
@@ -99,12 +103,14 @@ impl<M: StateMachine> Replica<M> {
             self.reads
                 .confirmed(&read.request_ctx, Index(read.index), now);
         }
+        // The state may already be at the confirmed index, and then no apply would follow to
+        // release these reads.
         self.reads.applied(self.applied.0, &mut self.effects);
     }
 
     /// Carries out a `Ready`, in the order that safety requires.
     fn process_ready(&mut self, mut ready: Ready, now: Instant) {
-        // `on_persisted` releases messages by these numbers.
+        // `on_persisted` releases everything up to a number, so the numbers must increase.
         assert!(
             self.unsynced
                 .back()
@@ -114,13 +120,18 @@ impl<M: StateMachine> Replica<M> {
             self.empty_writes += 1;
             ready.persisted_messages.shrink_to_fit();
         }
+        // Heartbeats alone do not count as work; otherwise a group could never become quiet.
         let is_settled = ready.committed.is_empty() && ready.reads.is_empty();
         if ready.must_persist() || ready.role_changed || !is_settled {
             self.quiet.set_busy(now);
         }
+        // These messages promise nothing about this node's disk, so they need not wait for the
+        // write. Sending first lets the followers sync in parallel with the leader.
         self.send(ready.messages);
         let group = self.group;
         if let Some(from) = ready.truncated {
+            // A new leader may overwrite only uncommitted entries (leader completeness, Raft paper
+            // 5.4). Anything else means that an acknowledged write is lost.
             assert!(
                 from > self.commit_recorded,
                 "a committed entry was replaced"
@@ -138,6 +149,9 @@ impl<M: StateMachine> Replica<M> {
         }
         self.confirm_reads(ready.reads, now);
         let last = ready.entries.last();
+        // Votes and acknowledgements wait for the sync. If they left now and the node lost power,
+        // it could vote twice in one term, or forget an entry that the leader has counted as
+        // replicated. Even an empty write is queued: its messages may depend on an earlier one.
         self.unsynced.push_back(Unsynced {
             number: ready.number,
             messages: ready.persisted_messages,
@@ -150,7 +164,8 @@ impl<M: StateMachine> Replica<M> {
             entries: ready.entries,
             hard_state: ready.hard_state,
         }));
-        // Without a state, the requested snapshot contains these entries.
+        // A member without state has nothing to apply them to. The snapshot that it has requested
+        // will contain them.
         if self.core.has_state() {
             for entry in ready.committed {
                 self.apply(entry);
@@ -166,7 +181,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Passes on a committed entry; a configuration change takes effect in Raft at this point.
+    /// Hands a committed entry to the state machine. A configuration change takes effect in Raft
+    /// here, and not when it is appended as in the Raft thesis (4.1).
     fn apply(&mut self, entry: Entry) {
         debug_assert!(
             Index(entry.index) > self.applied.0,
@@ -177,6 +193,8 @@ impl<M: StateMachine> Replica<M> {
             None
         } else {
             let index = entry.index;
+            // The entry is committed, so it cannot be skipped: this member would go on with a
+            // different membership than the others.
             let Ok(change) = <ConfChange as prost::Message>::decode(entry.data.clone()) else {
                 return self.fail(format!("entry {index} is not a valid configuration change"));
             };
@@ -191,7 +209,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Everything up to the write with this number is durable: sends what waited for it.
     pub(super) fn on_persisted(&mut self, number: u64) {
-        // A number of another group, or of an earlier replica, would release messages too early.
+        // A number from another group, or from an earlier replica, would release messages too
+        // early.
         let newest = self.unsynced.back().map_or(0, |write| write.number);
         assert!(number <= newest, "write {number} does not wait for a sync");
         let group = self.group;
@@ -214,15 +233,18 @@ impl<M: StateMachine> Replica<M> {
         if let Some((index, term)) = last {
             self.record(Event::Persisted { group, index, term });
         }
-        // Before the entries that follow the snapshot, which Raft returns only after this.
+        // Queue the installation first. The call below lets Raft return the entries that follow the
+        // snapshot, and they must be applied on top of it.
         while let Some(index) = self.snapshots.installs.next(number) {
             self.effects.push(Effect::Install(index));
         }
+        // Only now does a leader's own copy of these entries count towards the quorum.
         self.core.persisted(number);
         self.send(messages);
     }
 
-    /// The state machine has completed a task: answers the requesters.
+    /// The state machine has completed a task: responds to the proposals and reads that waited for
+    /// it.
     pub(super) fn on_applied(&mut self, applied: Applied<M>, now: Instant) {
         if cfg!(debug_assertions) {
             self.check_applied(&applied);
@@ -269,6 +291,8 @@ impl<M: StateMachine> Replica<M> {
         if let Some(view) = applied.view {
             self.write_snapshot(view, now);
         }
+        // The log can shrink only up to a state that survives a crash: either the one that the
+        // machine saves itself, or a snapshot.
         if M::SAVES_STATE {
             self.trim_saved(now);
         } else {
@@ -290,7 +314,8 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         assert!(applied.position.0 >= self.applied.0, "the state went back");
-        // The log removes what is reported as durable.
+        // The log is trimmed up to the durable index, so a value that is too high would lose
+        // entries.
         assert!(applied.durable <= Some(applied.position.0));
         for (index, entry) in (self.applied.0.0 + 1..).zip(&applied.entries) {
             assert_eq!(entry.index.0, index, "entries are applied in order");
@@ -312,6 +337,7 @@ impl<M: StateMachine> Replica<M> {
             term: role.1,
             leader: role.2,
         });
+        // A new leader knows nothing of the read-index requests that its predecessor received.
         if before.1 != role.1 {
             self.reads.retry_all();
         }
@@ -321,11 +347,12 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn send(&mut self, mut messages: Vec<Message>) {
-        // The receiver closes the connection after a message in the name of another node.
+        // The receiver closes the connection if a message claims to come from another node.
         debug_assert!(messages.iter().all(|message| message.from == self.id.0));
         debug_assert!(messages.iter().all(|message| message.to != self.id.0));
         if !self.core.has_installed_state() {
-            // Tells the leader. raft-rs ignores this field here.
+            // Tell the leader that this member has no state and so cannot take over. raft-rs
+            // ignores `reject` in a heartbeat response, which leaves the field free for this.
             for message in &mut messages {
                 message.reject |= message.get_msg_type() == MessageType::MsgHeartbeatResponse;
             }
