@@ -1,7 +1,8 @@
 //! The applier: passes committed entries to a state machine in order, in batches, on an I/O thread.
 //!
 //! While one batch is being applied, the next one is collected. Entries, snapshots to install and
-//! snapshots to take share one queue, so that each is applied to exactly the entries before it.
+//! snapshots to take share one queue, so that each sees exactly the entries before it. Only one
+//! batch runs at a time, because all replicas must apply the same entries in the same order.
 
 use crate::limits::stall::{Pace, StallTimer};
 use base::knobs::Knobs;
@@ -25,7 +26,7 @@ pub enum ApplyTask<M: StateMachine> {
     Install(PathBuf),
     /// Returns a frozen view of the state for a snapshot.
     Freeze,
-    /// Answers a question of the owner.
+    /// Runs a query of the group's owner on the state machine.
     Answer(M::Question),
 }
 
@@ -53,7 +54,7 @@ pub struct Applier<M: StateMachine> {
     io_thread: IoThread,
     /// I/O thread that installs snapshots.
     install_thread: IoThread,
-    /// The job that installs a snapshot has a clone.
+    /// Only its reference count matters: a running installation holds a clone.
     install_job: Arc<()>,
     /// Measures durations.
     clock: Clock,
@@ -68,7 +69,7 @@ pub struct Applier<M: StateMachine> {
     is_freezing: bool,
     /// The batch that is being applied.
     running: Option<RunningBatch<M>>,
-    /// True while somebody else waits for the batch: see [`Applier::take_running`].
+    /// True while a separate task awaits the batch: see [`Applier::take_running`].
     is_taken: bool,
     /// True if the state was lost after the last batch began. Its entries are not repeated.
     is_stale: bool,
@@ -76,7 +77,8 @@ pub struct Applier<M: StateMachine> {
     paused_until: Option<Instant>,
     /// True after a failed batch: the state lacks its entries, so nothing may follow.
     failed: bool,
-    /// Does not count installations, which take minutes.
+    /// Detects a state machine that makes no progress. Installations are exempt, because they can
+    /// take minutes.
     stall: StallTimer,
 }
 
@@ -117,12 +119,14 @@ impl<M: StateMachine> Applier<M> {
         self.installing.is_some() || matches!(self.queue.front(), Some(ApplyTask::Install(_)))
     }
 
-    /// After the applier is dropped, this is alive until no installation writes files any more.
+    /// A reference that stays alive while the applier exists or an installation still writes files.
+    /// Dropping the applier does not cancel a job that is already on an I/O thread.
     pub(crate) fn install_job(&self) -> Weak<()> {
         Arc::downgrade(&self.install_job)
     }
 
-    /// The state is lost: nothing may follow before [`Applier::restart`].
+    /// Drops all queued tasks because the state is lost. New ones are ignored until
+    /// [`Applier::restart`].
     pub fn stop(&mut self) {
         self.failed = true;
         self.is_stale = true;
@@ -131,7 +135,8 @@ impl<M: StateMachine> Applier<M> {
         self.bytes = 0;
     }
 
-    /// A snapshot will replace the lost state. An installation that still runs does not count.
+    /// Accepts tasks again, so that a snapshot can replace the lost state. The result of an
+    /// installation that is still running is disregarded.
     pub fn restart(&mut self) {
         self.stop();
         self.installing = None;
@@ -214,6 +219,7 @@ impl<M: StateMachine> Applier<M> {
         let Some(running) = &mut self.running else {
             return std::future::pending().await;
         };
+        // Awaited by reference, so that the batch survives if a `select!` drops this future.
         let result = running.await;
         self.end(result)
     }
@@ -235,12 +241,15 @@ impl<M: StateMachine> Applier<M> {
         match &mut result {
             Ok((applied, _)) => {
                 if installing.is_none() {
-                    applied.installed = None; // It may have begun before a restart.
+                    applied.installed = None; // It began before `restart`, so it does not count.
                 }
                 if applied.shortage.is_none() {
                     self.stall.complete(self.clock.now());
                 }
                 self.pause_after(applied.shortage.as_deref());
+                // Whatever was not done goes back to the front of the queue. A committed entry
+                // cannot be skipped because this node is short of space: the replicas would
+                // diverge.
                 if let Some(file) = installing
                     && applied.shortage.is_some()
                 {
@@ -252,6 +261,8 @@ impl<M: StateMachine> Applier<M> {
                 if let Some(question) = applied.unanswered.take() {
                     self.queue.push_front(ApplyTask::Answer(question));
                 }
+                // These entries belong to the lost state. The snapshot that replaces it covers
+                // them.
                 if self.is_stale {
                     applied.rest.clear();
                 }
@@ -277,7 +288,7 @@ impl<M: StateMachine> Applier<M> {
         }
     }
 
-    /// The state machine, to read or close it on an I/O thread.
+    /// The state machine. Lock it only on an I/O thread: a running batch holds the lock.
     pub fn machine(&self) -> Arc<Mutex<M>> {
         Arc::clone(&self.machine)
     }
@@ -305,7 +316,7 @@ fn apply_batch<M: StateMachine>(
     let count = tasks.len();
     let mut entries = Vec::with_capacity(tasks.len());
     for task in tasks {
-        // The other tasks of the batch would be dropped.
+        // Any other task returns early below, which would drop the rest of the batch.
         debug_assert!(count == 1 || matches!(task, ApplyTask::Entry(_)));
         match task {
             ApplyTask::Entry(entry) => entries.push(entry),
@@ -316,7 +327,8 @@ fn apply_batch<M: StateMachine>(
     }
     let applied = machine.apply(entries)?;
     debug_assert_eq!(applied.entries.len() + applied.rest.len(), count);
-    // After a shortage the replica learns nothing. Without one, the queue must become shorter.
+    // A batch either makes progress or reports a shortage. If it did neither, it would be retried
+    // without a pause; if it did both, the replica would miss the applied entries.
     debug_assert_eq!(applied.entries.is_empty(), applied.shortage.is_some());
     Ok(applied)
 }

@@ -1,6 +1,7 @@
 //! A group on its host: the replica, the applier of its state machine, and its snapshot files.
 //!
-//! [`Group::carry_out`] does what the replica wants, in the order of its effects.
+//! The replica only decides. [`Group::carry_out`] performs its effects, and must keep their order,
+//! because the replica's safety rules are expressed in it.
 
 use crate::Host;
 use crate::applier::{Applier, ApplyTask};
@@ -16,19 +17,19 @@ use store::snapshot;
 
 /// Result of a task that a group has started.
 pub enum GroupResult {
-    /// A snapshot file was written, or not.
+    /// Writing a snapshot file has succeeded or failed.
     SnapshotTaken(Result<TakenSnapshot, snapshot::Error>),
     /// This snapshot could not be read for a follower.
     SnapshotUnreadable(Index),
-    /// Result of verifying a snapshot: intact, or damaged; none if it cannot be read now.
+    /// Result of verifying a snapshot: intact or corrupt; `None` if it cannot be read now.
     SnapshotVerified(Index, Option<Result<(), String>>),
-    /// A snapshot was fetched, or not.
+    /// Fetching a snapshot from a peer has succeeded or failed.
     SnapshotFetched(FetchResult),
-    /// Entries from this one on were read for followers; none if that failed.
+    /// Entries from this index on were read for followers; empty if that failed.
     EntriesRead(Index, Vec<Entry>),
     /// Entries from this one on cannot be read now: memory or file descriptors ran out.
     EntriesNotRead(Index),
-    /// A read found the stored state damaged; with the generation of the state.
+    /// A read found corruption in the stored state of this generation.
     StateDamaged(u64, String),
 }
 
@@ -37,7 +38,8 @@ pub struct Group<M: StateMachine> {
     pub replica: Replica<M>,
     pub applier: Applier<M>,
     pub files: SnapshotFiles,
-    /// Why this node's member of the group cannot go on, until the owner of the group handles it.
+    /// Why this node's member of the group cannot continue, until the owner of the group handles
+    /// it.
     /// Never set for the control group.
     pub failure: Option<String>,
 }
@@ -50,10 +52,12 @@ pub fn entries_to_apply<M: StateMachine>(effects: &[Effect<M>]) -> Option<usize>
 }
 
 impl<M: StateMachine> Group<M> {
-    /// Handles damage that was found in the state. Returns whether this member stops because of it.
-    /// If nobody else has the state, a damaged one is better than none.
+    /// Handles corruption that was found in the state, and returns whether this member stops
+    /// because of it. Outside the control group, the last copy keeps running: a partly corrupt
+    /// state is better than none.
     pub(crate) fn on_damage(&mut self, host: &mut Host, found: &str) -> bool {
-        // More damage in a lost state is not another loss, which would double the pause.
+        // The state is already being replaced. Counting a second loss would double the pause before
+        // the next attempt.
         if self.files.is_state_lost() {
             return false;
         }
@@ -68,8 +72,9 @@ impl<M: StateMachine> Group<M> {
         stops
     }
 
-    /// Handles a failure of this member. Without the control group the node is of no use, so it
-    /// ends. A failure of any other group must not reach the node: clients can cause it.
+    /// Handles a failure of this member. A node is useless without the control group, so it exits.
+    /// A failure of any other group must stay contained, because clients can cause one and could
+    /// otherwise take down the node.
     fn fail(&mut self, host: &mut Host, reason: &str) {
         match self.id {
             CONTROL_GROUP => host.fail(reason),
@@ -77,7 +82,8 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Carries out an effect of the replica. Returns what the owner of the group must learn.
+    /// Carries out an effect of the replica. Returns a notice if the owner of the group must act on
+    /// it.
     pub fn carry_out(&mut self, effect: Effect<M>, host: &mut Host) -> Option<Notice<M>> {
         if cfg!(debug_assertions) {
             self.check_effect(&effect);
@@ -91,6 +97,8 @@ impl<M: StateMachine> Group<M> {
                 }
             }
             Effect::ReadEntries { first, last } => host.read_entries(self.id, first, last),
+            // Entries, installations and freezes share one queue, so each sees exactly the state
+            // that the effects before it have left.
             Effect::Apply(entry) => self.applier.push(ApplyTask::Entry(entry)),
             Effect::Install(index) => match self.files.start_install(index) {
                 Some(file) => self.applier.push(ApplyTask::Install(file)),
@@ -135,7 +143,8 @@ impl<M: StateMachine> Group<M> {
         None
     }
 
-    /// Panics if `effect` would make something final that Raft has not decided.
+    /// Panics if `effect` would make something irreversible that Raft has not committed, or remove
+    /// log entries that Raft still needs.
     fn check_effect(&self, effect: &Effect<M>) {
         let raft = self.replica.raft();
         match effect {
@@ -152,7 +161,8 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Tells the replica whether its log is behind. Must precede messages of peers.
+    /// Tells the replica whether too much waits for the disk. Call it before delivering peers'
+    /// messages, so that a follower with a slow disk refuses appends instead of buffering them.
     pub fn check_log(&mut self, host: &Host) {
         let bytes = host.log_of(self.id).map_or(0, |log| log.unsynced_bytes());
         let bytes_max = host.shared.knobs.uncommitted_bytes_max;
@@ -193,11 +203,13 @@ impl<M: StateMachine> Group<M> {
                 Input::SnapshotTaken(Ok(taken.meta))
             }
             GroupResult::SnapshotTaken(Err(error)) => {
+                // A snapshot reads the whole state, so it can be the first to find corruption.
                 if let Some(damage) = self.files.state_damage(&error)
                     && self.on_damage(host, &damage)
                 {
                     return None;
                 }
+                // Not fatal: the log keeps its entries until a snapshot succeeds.
                 tracing::warn!(reason = %error, "a snapshot could not be taken");
                 let message = format!("no snapshot can be written: {error}");
                 self.files.set_error(message, now);
@@ -236,6 +248,7 @@ impl<M: StateMachine> Group<M> {
                 self.files.on_fetched(fetched, now)
             }
             GroupResult::StateDamaged(generation, found) => {
+                // A slow read may report on a state that a snapshot has replaced since.
                 if self.files.is_damage_of(generation) {
                     self.on_damage(host, &found);
                 }

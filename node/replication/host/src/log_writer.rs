@@ -1,9 +1,10 @@
 //! The log writer: makes the writes of all groups durable, one batch at a time, and manages the
 //! segments of the log.
 //!
-//! While one batch is being synced, the next one is collected (group commit). Nothing is reported
-//! as durable before its sync has ended. If the disk is full, or file descriptors or memory run
-//! out, the writer waits; any other error stops the node.
+//! While one batch is being synced, the next one is collected (group commit), so the cost of a sync
+//! is shared by all writes that arrived during the previous one. Nothing is reported as durable
+//! before its sync has completed. If the disk is full, or file descriptors or memory run out, the
+//! writer waits and retries; any other error stops the node.
 
 use crate::BOOTSTRAP_POSITION;
 use base::sync::lock;
@@ -19,10 +20,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use wal::{Record, SlowEntries, SlowGroups, SnapshotMark, Wal};
 
-/// Number of the write that removes a group, which is its last one.
+/// The write number of a group's removal. It is the highest, because nothing may follow it.
 pub(crate) const REMOVAL: u64 = u64::MAX;
 
-/// Memory of a write with entries besides them, bytes: mostly the response that waits for it.
+/// Memory that a write holds in addition to its entries, bytes: mostly the response that waits for
+/// it.
 const WRITE_OVERHEAD: usize = 1 << 10;
 
 /// Records of a group that are not durable yet.
@@ -83,20 +85,22 @@ pub struct LogWriter {
     spare_thread: IoThread,
     /// Measures the duration of syncs.
     clock: Clock,
-    /// Waits for the next batch.
+    /// Writes for the next batch, in order.
     queue: VecDeque<PendingWrite>,
     running: Option<RunningWrite>,
     /// Memory of the entries in the queue, bytes.
     queued_bytes: u64,
     /// The same for the running batch.
     running_bytes: u64,
-    /// True after a write has failed: nothing later may be reported as durable.
+    /// True after a write has failed. Nothing later may be reported as durable, because the log
+    /// would have a gap before it.
     has_failed: bool,
     /// Start of the running write.
     write_started: Instant,
     /// The disk is full: no retry before this.
     paused_until: Option<Instant>,
-    /// True if it was logged that the disk is full, until a write succeeds.
+    /// True from the first write that finds the disk full until a write succeeds. Limits the
+    /// warning to one.
     full_warned: bool,
     /// True if the last batch found no spare segment for when the current one is full.
     bare: bool,
@@ -105,7 +109,8 @@ pub struct LogWriter {
     creating_spare: Arc<AtomicBool>,
     /// True while entries of slow groups are moved out of old segments.
     is_moving: Arc<AtomicBool>,
-    /// True when the log was given away: the last trims may fail then.
+    /// True once the log has been handed over to be opened again. Trims that are still running may
+    /// then fail, which is not an error.
     is_retired: Arc<AtomicBool>,
 }
 
@@ -127,7 +132,7 @@ impl LogWriter {
             write_started: Instant::default(),
             paused_until: None,
             full_warned: false,
-            // A log without segments may never get one.
+            // A log without segments may never be written to, so reserve no space for it yet.
             bare: wal.stats().segments > 0,
             after_mark: wal.bytes_after_mark(CONTROL_GROUP),
             creating_spare: Arc::default(),
@@ -140,6 +145,9 @@ impl LogWriter {
     /// Queues a write of a replica.
     pub fn write(&mut self, group: GroupId, write: Write) {
         check_write(&write);
+        // The order matters for replay: the snapshot mark may empty the log, and the entries
+        // continue from it. All records go into one atomic batch, so a crash cannot leave a commit
+        // index without its entries.
         let mut records = Vec::new();
         if let Some((index, term)) = write.snapshot {
             let mark = SnapshotMark { index, term };
@@ -188,13 +196,13 @@ impl LogWriter {
         });
     }
 
-    /// The log, as a running job has it.
+    /// The log, shared with any running job.
     #[cfg(feature = "testing")]
     pub fn shared_wal(&self) -> Arc<Mutex<Wal>> {
         Arc::clone(&self.wal)
     }
 
-    /// The log itself. Whoever opens its directory again must retire it first.
+    /// Gives up the log. The caller must retire it before it opens the directory again.
     pub(crate) fn into_wal(self) -> Arc<Mutex<Wal>> {
         self.is_retired.store(true, Ordering::Relaxed);
         self.wal
@@ -226,6 +234,8 @@ impl LogWriter {
         if self.running.is_some() || self.queue.is_empty() || self.has_failed {
             return None;
         }
+        // Empty writes only wait for earlier ones. No batch is running, so those are all durable,
+        // and no sync is needed.
         if self.queue.iter().all(|write| write.records.is_empty()) {
             assert_eq!(self.queued_bytes, 0, "entries would count as durable");
             return Some(merge_batch(self.queue.drain(..).collect(), Duration::ZERO));
@@ -266,6 +276,8 @@ impl LogWriter {
         self.running = Some(Box::pin(async move {
             match job.await {
                 Ok((result, records)) => {
+                    // Hand the records back for a retry after a full disk. They are all attached to
+                    // the first write, which keeps their order.
                     if let Some(first) = batch.first_mut() {
                         first.records = records;
                     }
@@ -282,6 +294,8 @@ impl LogWriter {
         let Some(running) = &mut self.running else {
             return std::future::pending().await;
         };
+        // Awaited by reference: the event loop drops this future whenever another input wins its
+        // `select!`, and the batch must survive that.
         let (result, batch) = running.await;
         self.running = None;
         let bytes = std::mem::take(&mut self.running_bytes);
@@ -294,9 +308,12 @@ impl LogWriter {
                 WriteResult::Done(merge_batch(batch, synced.took))
             }
             Err(error) if error.is_full() => {
-                // Without its records, the batch would count as durable at the next start.
+                // Without its records, the retry would be taken for an empty batch and reported as
+                // durable.
                 assert!(batch.iter().any(|write| !write.records.is_empty()));
                 self.queued_bytes += bytes;
+                // Back to the front of the queue. Raft already has these entries in memory, and
+                // later writes build on them, so they can be neither dropped nor overtaken.
                 for write in batch.into_iter().rev() {
                     self.queue.push_front(write);
                 }
@@ -307,14 +324,17 @@ impl LogWriter {
                 WriteResult::DiskFull
             }
             Err(error) => {
+                // Never retry: after a failed sync the kernel may have dropped the data, and the
+                // next sync would report success.
                 self.has_failed = true;
                 WriteResult::Failed(error.to_string())
             }
         }
     }
 
-    /// Reads entries of `group` from `first` to `last`, or as many as `bytes_max` allows. Reads on
-    /// `files_thread`; the log itself only says where they are.
+    /// Reads entries of `group` from `first` to `last`, or as many as `bytes_max` allows. The log's
+    /// own thread only locates them; `files_thread` reads them, so that a lagging follower does not
+    /// delay appends.
     pub fn read_entries(
         &self,
         group: GroupId,
@@ -338,9 +358,12 @@ impl LogWriter {
         })
     }
 
-    /// Removes entries of `group` up to `index`, which a snapshot covers, and segments that are no
-    /// longer needed. No append waits until the entries of slow groups in them are read. Long
-    /// entries that are written again may use `space_bytes` of the disk.
+    /// Releases the entries of `group` up to `index`, which a snapshot covers, and removes the
+    /// segments that are no longer needed.
+    ///
+    /// Slow groups may still need entries in those segments. These are read on another thread, so
+    /// that no append waits, and then appended again. Large ones may use up to `space_bytes` of the
+    /// disk.
     pub fn release(
         &self,
         group: GroupId,
@@ -355,6 +378,7 @@ impl LogWriter {
             let mut wal = lock(&log);
             wal.release(group, index);
             let slow = wal.slow_groups(space_bytes);
+            // Only one trim at a time moves entries. The others trim what they can without reading.
             let must_read = !slow.is_empty() && !is_moving.swap(true, Ordering::Relaxed);
             Ok::<_, String>(if must_read {
                 Begun::Reads(Box::new(slow), is_moving)
@@ -410,7 +434,8 @@ impl LogWriter {
 
     /// Size and number of segments, as of the last change.
     pub fn stats(&self) -> Option<wal::Stats> {
-        // None while a batch is being written: the caller asks again later.
+        // The event loop must not block on a sync. While a job holds the lock this returns `None`,
+        // and the caller asks again later.
         self.wal.try_lock().ok().map(|wal| wal.stats())
     }
 }
@@ -423,7 +448,7 @@ pub async fn write_ended(writer: Option<&mut LogWriter>) -> WriteResult {
     }
 }
 
-/// The first part of a trim.
+/// The result of a trim's first step.
 enum Begun {
     Trimmed(LogTrimmed),
     /// Entries of these groups must be read first.
@@ -457,7 +482,8 @@ async fn make_spare(wal: Arc<Mutex<Wal>>, io_thread: IoThread, spare_thread: IoT
     drop(io_thread.run(move || lock(&wal).adopt_spare(spare)).await);
 }
 
-/// The beginning of a founding member's log: the entry `index` of `term`, which all of them have.
+/// The first records of a founding member's log. All founders start from the same position
+/// (`index`, `term`), as if from a shared snapshot, so their logs match from the beginning.
 pub fn founding_records(group: GroupId, index: Index, term: Term) -> [Record; 2] {
     let mark = SnapshotMark { index, term };
     let state = wal::HardState {
@@ -471,7 +497,8 @@ pub fn founding_records(group: GroupId, index: Index, term: Term) -> [Record; 2]
     ]
 }
 
-/// Panics if a member could not restart from a log that ends with `write`.
+/// Panics if a member could not restart from a log that ends with `write`: its commit index must
+/// lie within the log, and its term must not be behind that of its entries.
 fn check_write(write: &Write) {
     assert!(write.number != 0 && write.number != REMOVAL);
     let Some(state) = &write.hard_state else {
@@ -491,7 +518,7 @@ fn check_write(write: &Write) {
     }
 }
 
-/// Combines the results of a batch.
+/// Reduces a durable batch to the highest write number of each group.
 fn merge_batch(batch: Vec<PendingWrite>, took: Duration) -> Persisted {
     let mut numbers = BTreeMap::new();
     for write in batch.into_iter().filter(|write| write.number != 0) {
@@ -502,7 +529,6 @@ fn merge_batch(batch: Vec<PendingWrite>, took: Duration) -> Persisted {
     Persisted { numbers, took }
 }
 
-/// Converts an entry for the WAL.
 fn to_wal(entry: Entry) -> wal::Entry {
     wal::Entry {
         index: Index(entry.index),
@@ -525,7 +551,6 @@ pub fn from_wal(entry: wal::Entry) -> Entry {
     }
 }
 
-/// Converts a hard state for the WAL.
 fn hard_state_to_wal(state: &HardState) -> wal::HardState {
     wal::HardState {
         term: Term(state.term),
@@ -543,7 +568,8 @@ pub(crate) fn hard_state_from_wal(state: wal::HardState) -> HardState {
     }
 }
 
-/// Options of the log. Segments consist of sectors; a size drawn in simulation may not.
+/// Options of the log. The segment size is rounded down to whole sectors, because the simulator
+/// draws arbitrary sizes.
 pub fn wal_options(knobs: &base::knobs::Knobs) -> wal::Options {
     wal::Options::new((knobs.segment_bytes / 512 * 512).max(8 << 10))
 }
