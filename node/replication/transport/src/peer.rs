@@ -7,8 +7,11 @@
 //! `Knobs::peer_idle_timeout` after something was sent, the connection is closed, because a peer
 //! that lost power does not close it.
 //!
-//! The control group has a queue of its own, so that the backlog of partitions neither delays its
-//! messages nor makes them be dropped. The messages of a group all pass the same queue.
+//! The control group has a queue of its own, so that a backlog of partitions can neither delay its
+//! messages nor cause them to be dropped. All messages of one group use the same queue.
+//!
+//! Nothing is retransmitted here. Raft tolerates lost and reordered messages, and resends what
+//! matters.
 
 use super::dial::{self, Connection, Pauses};
 use super::{PeerAddress, Shared};
@@ -42,12 +45,14 @@ pub(super) async fn run(shared: Arc<Shared>, id: NodeId, address: PeerAddress, m
                 let since = shared.env.clock.now();
                 let error = send_messages(&shared, id, connection, &mut queues).await;
                 shared.address_book.disconnected(id);
-                // A connection that is closed right after the handshake is no success: another node
-                // may be using this node's id.
+                // Reset the backoff only after a connection that lasted. If another node uses this
+                // node's id, the two would otherwise displace each other in a tight loop.
                 if shared.env.clock.now().since(since) >= shared.knobs.reconnect_max {
                     pauses.reset();
                 }
                 journal(&shared, id, false, error.to_string());
+                // Messages in flight may be lost. This makes a leader probe the follower, instead
+                // of sending more appends after a gap.
                 shared.reports.unreachable(id);
             }
             Err(error) => {
@@ -71,7 +76,7 @@ fn journal(shared: &Shared, peer: NodeId, up: bool, detail: String) {
     shared.env.journal.record(Event::Peer { peer, up, detail });
 }
 
-/// Reports a refusal. The same refusal is logged only once in a row.
+/// Reports a failed connection attempt. A refusal is logged only if it differs from the last one.
 fn report_refusal(shared: &Shared, id: NodeId, error: &dial::Error, last: &mut String) {
     if let dial::Error::Rejected(reject) = error {
         shared.reports.rejected(id, reject.clone());
@@ -85,8 +90,8 @@ fn report_refusal(shared: &Shared, id: NodeId, error: &dial::Error, last: &mut S
     }
 }
 
-/// Drops messages that would be outdated when the connection is open. Returns true if there were
-/// any.
+/// Drops the queued messages, which would be stale by the time a connection is open. Returns true
+/// if there were any.
 fn drop_queued(queues: &mut Queues) -> bool {
     let mut any = false;
     for queue in queues {
@@ -141,8 +146,11 @@ async fn send_messages(
             taken = others.queue.recv_many(&mut others.batch, turn) => taken,
         };
         if taken == 0 {
+            // The queue is closed: the transport has dropped this peer.
             return Ended::Closed;
         }
+        // Only the first unacknowledged write starts the timer. If every write restarted it, steady
+        // heartbeats to a dead peer would keep the connection open forever.
         silence.set_once(shared.knobs.peer_idle_timeout);
         if let Err(error) = write(shared, id, &mut connection, &mut outgoing).await {
             return error.into();
@@ -166,10 +174,13 @@ struct Outgoing<'q> {
 }
 
 impl Outgoing<'_> {
-    /// Buffers all new messages besides appends, and then the next part of the appends.
+    /// Buffers all new messages except appends, then about `append_bytes_max` of the appends. A
+    /// heartbeat thus waits for one slice of a backlog at most, and not for all of it.
     fn buffer(&mut self, shared: &Shared, id: NodeId, connection: &mut Connection) {
         let (batch, appends) = (&mut self.batch, &mut self.appends);
         if batch.is_empty() {
+            // Take only what fits. Otherwise `appends` would become an unbounded queue behind the
+            // bounded one.
             let room = (shared.knobs.peer_queue_len_max).saturating_sub(appends.len());
             batch.extend(std::iter::from_fn(|| self.queue.try_recv().ok()).take(room));
         }
@@ -178,13 +189,16 @@ impl Outgoing<'_> {
         for (group, message) in batch.drain(..) {
             let has_entries = !message.entries.is_empty();
             let is_append = message.get_msg_type() == MessageType::MsgAppend;
+            // An empty append carries the commit index. It may skip the queue only if there is no
+            // earlier append to overtake.
             if is_append && (has_entries || !appends.is_empty()) {
                 drop_superseded(appends, group, &message);
                 appends.push_back((group, message));
             } else if has_entries
                 && message.get_msg_type() == MessageType::MsgRequestPreVoteResponse
             {
-                // Entries of a member without state for a candidate are as large as an append.
+                // A member without state sends its entries to a candidate in this response, which
+                // makes it as large as an append.
                 appends.push_back((group, message));
             } else {
                 push(shared, id, connection, group, &message);
@@ -199,7 +213,7 @@ impl Outgoing<'_> {
 }
 
 /// Writes the batches in one write, or in several if they are very large. Messages that are queued
-/// meanwhile are sent too. Each queue has a part of each write.
+/// meanwhile are sent too. Each queue gets a share of every write, so neither starves the other.
 async fn write(
     shared: &Shared,
     id: NodeId,
@@ -245,7 +259,7 @@ fn push(
     }
 }
 
-/// Buffers one message. The error is for people.
+/// Encodes and buffers one message. The error is a human-readable reason.
 fn buffer_message(
     connection: &mut Connection,
     group: GroupId,

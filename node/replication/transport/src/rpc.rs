@@ -1,8 +1,10 @@
 //! Requests forwarded to one peer, multiplexed over one connection.
 //!
-//! A request is claimed right before it is sent. From then on a missing response means "may have
-//! been applied". A request that times out before it is claimed was certainly never sent. So no
-//! request is sent twice, and an outcome is unknown only if the request was sent.
+//! A write must not be executed twice, so a caller may retry only if it knows that the request
+//! never left this node. The sender and the caller's timeout therefore race for a *claim*. If the
+//! sender wins, a missing response means "may have been applied". If the caller wins, the request
+//! is never sent. So no request is sent twice, and an outcome is unknown only if the sender had
+//! claimed the request.
 
 use super::dial::{self, Connection, Pauses};
 use super::{PeerAddress, Shared};
@@ -56,6 +58,7 @@ pub(super) fn forward(
         claim: claim.clone(),
         reply,
     };
+    // Queued outside the future, so that requests are sent in the order of the calls.
     let queued = enqueue(shared, to, call);
     let clock = shared.env.clock.clone();
     async move {
@@ -67,6 +70,8 @@ pub(super) fn forward(
                 Err(forward_error(to, "no longer a peer", !claim.take()))
             }),
             () = clock.sleep_until(deadline) => {
+                // Taking the claim cancels the request if it is still queued. If the claim is gone,
+                // the request may be on the wire.
                 Err(mark_unknown(timeout_error(to), !claim.take()))
             }
         }
@@ -78,6 +83,7 @@ fn enqueue(shared: &Shared, to: NodeId, call: PendingRequest) -> Result<(), Erro
     let Some(peer) = peers.get(&to) else {
         return Err(forward_error(to, "it is not a known peer", false));
     };
+    // Never wait for room: a slow peer must not block the event loop that calls this.
     peer.requests.try_send(call).map_err(|_| {
         Error::new(
             Code::Overloaded,
@@ -86,7 +92,7 @@ fn enqueue(shared: &Shared, to: NodeId, call: PendingRequest) -> Result<(), Erro
     })
 }
 
-/// Marks `error` if the request may have been applied.
+/// Marks the outcome as unknown if the request may have been applied.
 fn mark_unknown(error: Error, unknown: bool) -> Error {
     if unknown {
         error.with_unknown_outcome()
@@ -121,6 +127,8 @@ pub(super) async fn run(
         .await
         > 0
     {
+        // Connect before claiming anything. If the peer is down, the requests then fail as "not
+        // sent", and their callers can retry them at the next leader.
         match dial::dial(&shared, id, &address, Purpose::Rpc).await {
             Ok(connection) => {
                 pauses.reset();
@@ -168,7 +176,7 @@ struct RpcStream<'a> {
     sent: Receivers,
     /// Number of the next request.
     next: u64,
-    /// When the peer last sent something, or when the first unanswered request was sent.
+    /// When the peer last sent something, or when the wait for it began, whichever is later.
     last_received: Instant,
 }
 
@@ -190,6 +198,8 @@ impl<'a> RpcStream<'a> {
             Ok(()) => "the connection was closed".to_owned(),
             Err(error) => format!("the connection was lost: {error}"),
         };
+        // The peer may have executed these before the connection broke. They are not resent on the
+        // next connection: only the caller knows whether a retry is safe.
         for reply in std::mem::take(&mut self.sent).into_values() {
             send_reply(reply, Err(forward_error(self.id, &why, true)));
         }
@@ -211,6 +221,7 @@ impl<'a> RpcStream<'a> {
                     Some(frame) => self.take(frame)?,
                     None => return Ok(()),
                 },
+                // A peer that has lost power does not close the connection; only silence shows it.
                 () = self.shared.env.clock.sleep_until(silence_ends), if !self.sent.is_empty() => {
                     return Err(std::io::Error::from(std::io::ErrorKind::TimedOut).into());
                 }
@@ -238,6 +249,7 @@ impl<'a> RpcStream<'a> {
     ) -> Result<(), frame::Error> {
         let now = self.shared.env.clock.now();
         for call in batch {
+            // The caller has given up and reported "not sent", so it must never be sent.
             if !call.claim.take() {
                 continue;
             }
@@ -251,7 +263,7 @@ impl<'a> RpcStream<'a> {
     }
 
     /// Sends the buffered requests, and delivers responses meanwhile. The peer reads nothing while
-    /// it writes, so both ends would wait for each other if this one did the same.
+    /// it writes, so with full socket buffers both ends would deadlock if this one did the same.
     async fn flush(&mut self) -> Result<(), frame::Error> {
         let (shared, Connection { reader, writer }) = (self.shared, &mut self.connection);
         let mut flushed = std::pin::pin!(writer.flush(|| shared.idle()));
@@ -269,9 +281,12 @@ impl<'a> RpcStream<'a> {
 
     /// Buffers a claimed request.
     fn push(&mut self, call: PendingRequest, now: Instant) {
+        // The peer owed nothing while the connection was idle, so its silence counts from now.
         if self.sent.is_empty() {
             self.last_received = now;
         }
+        // Send the remaining time and not the deadline: monotonic clocks of different machines
+        // cannot be compared.
         let left = call.deadline.since(now).as_millis();
         let left_ms = u64::try_from(left).unwrap_or(u64::MAX);
         let forward = Forward {
@@ -303,6 +318,7 @@ fn deliver(sent: &mut Receivers, frame: frame::Frame) -> Result<(), frame::Error
         return Ok(());
     }
     let reply: ForwardReply = frame.open(Kind::ForwardReply, "a response")?;
+    // The receiver is missing if its caller gave up and `has_capacity` removed it.
     if let Some(asker) = sent.remove(&reply.id) {
         send_reply(asker, reply.open());
     }
