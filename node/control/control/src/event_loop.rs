@@ -1,4 +1,8 @@
 //! The event loop: takes one input, then does everything that follows from it.
+//!
+//! It is the only owner of the replicas, so they need no locks. While it runs it never waits for
+//! the disk or the network: such work goes to I/O threads and tasks, and comes back as an input. A
+//! blocked loop would miss heartbeats and cause elections.
 
 use crate::Shared;
 use crate::control::Control;
@@ -38,11 +42,11 @@ const PERIODIC_INTERVAL: Duration = Duration::from_millis(50);
 /// block inputs.
 const COMMITTED_MAX: usize = 4_096;
 
-/// Longest time for which a sync delays new writes, and applying on a follower. The tick checks
-/// again.
+/// Longest time for which a running sync holds back new proposals and, on a follower, applying. The
+/// next tick checks again.
 const SYNC_WAIT_MAX: Duration = Duration::from_millis(5);
 
-/// Results of tasks that may wait for the event loop.
+/// Capacity of the queue of task results.
 const RESULTS_LEN_MAX: usize = 64;
 
 /// The loop that owns the groups of a node and what they share.
@@ -93,6 +97,8 @@ impl EventLoop {
             log: data.log,
             applied: data.applied,
             has_state: true,
+            // The stream's name includes the time, so that each start gets a different nonce even
+            // if the random streams have the same seed.
             nonce: rngs
                 .stream(&format!("nonce {:?} {}", now, clock.wall_ms()))
                 .next_u64(),
@@ -102,8 +108,8 @@ impl EventLoop {
         let process_start = format!("process start {:?} {}", now, clock.wall_ms());
         let process_start = rngs.stream(&process_start).next_u64();
         let mut replica = Replica::<ControlState>::new(setup, now)?;
-        // Before the first entry is applied: the long log of a large state is no reason for a
-        // snapshot. Without snapshots, nothing follows from it yet.
+        // Report the state's size before the first entry is applied. Otherwise a log that is short
+        // for a large state would look long enough to trigger a snapshot.
         let report = DiskReport {
             state_bytes: data.store.disk_bytes(),
             ..DiskReport::default()
@@ -178,8 +184,9 @@ impl EventLoop {
         })
     }
 
-    /// Runs until the node ends.
+    /// Runs until the node stops or fails.
     pub(crate) async fn run(mut self) -> Ended {
+        // The recovered log may have committed entries to apply before any input arrives.
         self.process();
         loop {
             let input = self.next().await;
@@ -188,6 +195,8 @@ impl EventLoop {
                 self.control.step(&mut self.host, progress);
             }
             self.handle_input(input);
+            // Whatever the input was, read the peers' messages too: during a long replay, other
+            // inputs would always win and starve the heartbeats.
             self.drain_inbox();
             self.process();
             self.control.publish_status(&self.host);
@@ -243,14 +252,17 @@ impl EventLoop {
         }
     }
 
-    /// Carries out all work that follows, up to `COMMITTED_MAX` entries.
+    /// Carries out all work that follows from the last inputs, up to `COMMITTED_MAX` entries.
     fn process(&mut self) {
         let mut handed = 0;
         self.has_more = false;
-        // Commands that arrive during a sync would wait for it anyway.
+        // Commands that arrive during a sync would wait for it anyway, so keep collecting them into
+        // one entry.
         if !self.waits_for_sync() {
             self.control.close_bundle(&mut self.host);
         }
+        // One step can enable another: a write without records completes at once, which can give
+        // Raft more work. Repeat until nothing moves.
         loop {
             let advanced = self.control.advance(&mut self.host);
             let others = self.groups.advance(&mut self.host);
@@ -280,7 +292,9 @@ impl EventLoop {
         }
     }
 
-    /// Makes sure that followers get the commit index soon, even if no append carries it.
+    /// Makes sure that followers get the commit index soon, even if no append carries it. They
+    /// cannot apply an entry, or serve a read that waits for it, until they know that it is
+    /// committed.
     fn schedule_commit(&mut self) {
         let within = self.host.shared.knobs.commit_broadcast_delay;
         let control = self.control.group.replica.raft();
@@ -291,8 +305,9 @@ impl EventLoop {
         }
     }
 
-    /// Starts the next batch of the applier. On a follower the batch waits for the current sync, as
-    /// the leader does, and includes everything committed until then, unless the sync takes long.
+    /// Starts the applier's next batch. A leader starts at once, because clients wait for the
+    /// result. A follower first waits for its current sync, unless that takes long, and so applies
+    /// fewer and larger batches.
     fn start_applier(&mut self) {
         if self.control.group.replica.leads() || !self.waits_for_sync() {
             self.control.group.applier.start();
@@ -309,7 +324,8 @@ impl EventLoop {
         self.host.shared.env.clock.sleep(tick)
     }
 
-    /// Handles a tick. A node that was paused does not make up for missed ticks.
+    /// Handles a tick. A node that was paused does not make up for missed ticks: a burst of them
+    /// would run out its election timeout before it had read the leader's waiting heartbeats.
     fn on_tick(&mut self) {
         let (control, host) = (&mut self.control, &mut self.host);
         let now = host.now();
@@ -325,16 +341,21 @@ impl EventLoop {
             };
             self.groups.check(host, yield_reason);
             let leaderless = control.group.replica.leaderless_since(SLOW, now);
-            // Without a leader, this node cannot confirm the keys of producers.
+            // With authentication required, this node needs the control group's leader to confirm
+            // the API keys of producers.
             let needs_leader =
                 || control.shared.cluster.cluster().access.settings.mode == AuthMode::Required;
+            // The broker learns of a new partition leadership through the control group. If that is
+            // stuck here, a partition that this node has just won would never be served, so it must
+            // hand its leadership on.
             if control.cannot_call_leader(now) || leaderless.is_some() && needs_leader() {
                 self.groups.on_control_stalled(host, Instant::default());
             } else if let Some(since) = control.group.applier.stalled_since(now) {
                 self.groups.on_control_stalled(host, since);
             } else if let Some(since) = leaderless {
-                // Only partitions that were won after the last contact: if the control group has no
-                // leader at all, attempts to transfer the others would only stop their writes.
+                // This affects only partitions whose leadership was won after the last contact. If
+                // the control group has no leader anywhere, transferring the others would only
+                // interrupt their writes.
                 let since = since.plus(ANNOUNCEMENT);
                 self.groups.on_control_stalled(host, since);
             }
@@ -346,6 +367,7 @@ impl EventLoop {
     /// Handles a batch of writes that became durable.
     fn on_persisted(&mut self, persisted: &Persisted) {
         let (control, host) = (&mut self.control, &mut self.host);
+        // A batch without records had no sync, and would distort the latency metric.
         if !persisted.took.is_zero() {
             host.shared.metrics.observe_sync(persisted.took);
             host.warn_if_slow(persisted.took);
@@ -353,6 +375,7 @@ impl EventLoop {
         if let Some(number) = persisted.numbers.get(&CONTROL_GROUP) {
             control.step(host, Input::Persisted(*number));
         }
+        // A follower's applier may have been waiting for this sync (`start_applier`).
         control.group.applier.start();
     }
 
@@ -361,14 +384,15 @@ impl EventLoop {
         let (control, host) = (&mut self.control, &mut self.host);
         let is_read_short = applied.changes.is_read_short;
         host.disk.set_reads_short(is_read_short, host.now());
+        // Nothing was applied, so the replica must not hear of it. The applier retries by itself.
         if applied.shortage.is_some() {
             if !is_read_short {
                 host.on_disk_full();
             }
             return;
         }
-        // Order: first publish the state, so that clients find the results of their requests; then
-        // respond; then wake the subscribers.
+        // The order matters. Publish the state first, so that a client that gets its response also
+        // finds its write. Then respond, and only then wake the subscribers.
         let cluster = applied.changes.cluster.take();
         let published = cluster.map(|cluster| {
             let (settings, shared) = (&cluster.access.settings, &control.shared);
@@ -391,6 +415,7 @@ impl EventLoop {
             TaskResult::Group(group, result) if group == CONTROL_GROUP => {
                 control.on_group_result(host, result);
             }
+            // Drop the result if the replica that started the task no longer runs.
             TaskResult::Replica(owner, result) => {
                 if let Some(group) = owner.running_group() {
                     self.on_result(TaskResult::Group(group, result));
@@ -410,8 +435,8 @@ impl EventLoop {
             TaskResult::SpaceReclaimed { took, result } => {
                 host.on_space_reclaimed(took, &result);
                 if host.disk.read_only && result == Ok(Reclaimed::All) {
-                    // Replaces an older, larger one, and lets the log shrink. Without space for it,
-                    // the older one is removed first.
+                    // A new snapshot replaces an older, larger one and lets the log shrink. If
+                    // there is no space for it, the older one is removed first.
                     control.step(host, Input::TakeSnapshot);
                 }
             }
@@ -421,6 +446,8 @@ impl EventLoop {
 
     /// Responds to all pending requests and closes the store.
     async fn finish(mut self, end: Ended) -> Ended {
+        // The outcome is unknown either way: the other members may still commit what this node has
+        // proposed.
         let error = if end.poisoned {
             self.control.shared.publish_failure(&end);
             Error::new(
@@ -434,6 +461,8 @@ impl EventLoop {
         self.control.fail_all(&self.host, &error);
         self.groups.fail_all(&mut self.host, &error);
         if end.poisoned {
+            // Record what was lost before exiting. A log that lacks acknowledged entries looks
+            // intact, and the next start would vote with it.
             self.control.give_up_damaged_store().await;
             self.host.record_lost_entries().await;
             self.host.record_lost_groups_log(&mut self.results).await;

@@ -3,6 +3,10 @@
 //!
 //! A [`Batch`] applies several entries over one view and returns all their writes at the end. After
 //! an [`Error`] the batch may contain some of an entry's writes and must be dropped.
+//!
+//! Every replica runs this code on the same entries and must end up with the same bytes. So an
+//! outcome may depend only on the state and the entry: not on a clock, on local settings, or on
+//! where a batch begins.
 
 use super::command::{Bundle, BundleDone, Command, Done, Nothing, Op, Outcome, WRITER};
 use super::record::{self, Meta};
@@ -35,11 +39,11 @@ pub struct Entry {
 pub(super) struct CommandContext {
     /// Index of its entry.
     pub(super) index: u64,
-    /// Its timestamp, milliseconds.
+    /// The leader's timestamp, milliseconds. It is ahead of `wall_ms` if a clock was set back.
     pub(super) time_ms: u64,
     /// Leader's wall clock, milliseconds.
     pub(super) wall_ms: u64,
-    /// Program version that wrote the command, as [`WRITER`]; zero if unknown.
+    /// Version of the binary that wrote the command, as [`WRITER`]; zero if unknown.
     pub(super) writer: u32,
     /// The user whose request it is; may be empty.
     pub(super) user: String,
@@ -55,8 +59,8 @@ impl CommandContext {
     }
 
     /// Handles a command that cannot be decoded. If this version wrote it, all managers reject it
-    /// alike. If another version wrote it, that version may have executed it, so this replica must
-    /// stop.
+    /// alike. If another version wrote it, managers of that version may have executed it. Rejecting
+    /// it here would make the replicas diverge, so this one must stop.
     pub(super) fn unreadable(&self, why: String) -> Abort {
         match self.writer {
             0 | WRITER => refuse(Refusal::Invalid, why),
@@ -76,9 +80,10 @@ pub struct Batch<'a> {
     applied_before: Bytes,
     /// Position after the last entry. Its hash is only updated by [`Batch::finish`].
     pub(super) applied: Applied,
-    /// The subjects after the last entry; `None` until they are needed.
+    /// The in-memory cluster state (services, topics, access) after the last entry; `None` until it
+    /// is needed.
     pub(super) cluster: Option<Arc<ClusterState>>,
-    /// Whether the batch changed them.
+    /// Whether the batch changed `cluster`.
     pub(super) cluster_changed: bool,
     /// Whether the current entry removes compacted history even if little of it is waiting.
     pub(super) must_sweep: bool,
@@ -103,9 +108,11 @@ impl<'a> Batch<'a> {
             && applied.index > 0
             && applied.index.is_multiple_of(CHECK_INTERVAL)
         {
-            // An error of the store is for ordinary reads to report.
+            // Only violated invariants matter here. Ordinary reads report errors of the store.
             kv::check_invariants(view).ok();
         }
+        // The hash is a sum over records, so one record can be taken out and added back. The meta
+        // record changes with most entries and is only written by `finish`.
         let meta_hash = record_hash(&base::view::META_KEY, &meta_before);
         Ok(Batch {
             over: Overlay::new(view, applied.state_hash.wrapping_sub(meta_hash)),
@@ -122,14 +129,14 @@ impl<'a> Batch<'a> {
         })
     }
 
-    /// Sets the subjects, so that the batch need not load them. They must match the records of the
-    /// view.
+    /// Provides the in-memory cluster state, so that the batch need not load it. It must match the
+    /// records of the view.
     pub fn with_cluster(mut self, cluster: Arc<ClusterState>) -> Self {
         self.cluster = Some(cluster);
         self
     }
 
-    /// The subjects after the last entry, if the batch changed them.
+    /// The cluster state after the last entry, if the batch changed it.
     pub fn changed_cluster(&self) -> Option<Arc<ClusterState>> {
         self.cluster.clone().filter(|_| self.cluster_changed)
     }
@@ -138,6 +145,8 @@ impl<'a> Batch<'a> {
     pub fn apply(&mut self, entry: &Entry) -> Result<Outcome, Error> {
         self.advance(entry.index, entry.term);
         let done = self.run_command(entry)?;
+        // Background work advances with each entry and not on a timer, so that all replicas do the
+        // same work at the same index.
         self.with_keys(|keys| keys.continue_copy(entry.index.0))?;
         self.sweep(entry.index.0)?;
         Ok(done)
@@ -148,9 +157,9 @@ impl<'a> Batch<'a> {
         self.over.bytes() + self.result_bytes
     }
 
-    /// Whether the batch has read many records or bytes. The batch should end then,
-    /// because the state is locked while it is applied. This includes reads that the budget of an
-    /// entry does not count: where a batch ends changes no outcome.
+    /// Whether the batch has read so much that it should end, because the state is locked while it
+    /// is applied. This may include reads that differ between replicas and that no entry's budget
+    /// counts: where a batch ends changes no outcome.
     pub fn is_read_budget_used(&self) -> bool {
         self.read_records >= READ_RECORDS_MAX || self.over.read_bytes() >= TXN_READ_BUDGET.bytes
     }
@@ -188,11 +197,13 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// All writes of the batch, including meta and position.
+    /// All writes of the batch, including the meta record and the applied position. The position is
+    /// stored with the data, so that replay after a crash resumes at exactly the next entry.
     pub fn finish(self) -> Writes {
         let applied = self.position();
         let (meta, applied) = (Some(encode(&self.meta)), Some(encode(&applied)));
-        // These two records are kept apart during the batch.
+        // These two records were kept outside the overlay, so that they are written once per batch
+        // and not once per entry.
         let (mut over, key) = (self.over, Bytes::from_static);
         over.replace(key(&base::view::META_KEY), Some(&self.meta_before), meta);
         over.replace(
@@ -235,7 +246,8 @@ impl<'a> Batch<'a> {
         context.wall_ms = command.time_ms.saturating_sub(command.ahead_ms);
         context.writer = command.writer;
         context.user.clone_from(&command.user);
-        // Decoding drops fields that are unknown to this version.
+        // Protobuf decoding silently drops unknown fields, which shows as a shorter encoding.
+        // Executing the rest could ignore a condition that newer replicas honor.
         if command.writer > WRITER && command.encoded_len() != entry.payload.len() {
             let stop =
                 context.unreadable("it has fields that are unknown to this version".to_owned());
@@ -259,12 +271,15 @@ impl<'a> Batch<'a> {
             return self.finish_command(context, result);
         }
         match self.begin_session(&context, command.session, command.seq) {
+            // A retry of a command that was already executed: return the first outcome.
             Ok(Some(replay)) => return Ok(replay),
             Ok(None) => {}
             Err(stop) => return self.finish_command(context, Err(stop)),
         }
         let result = self.execute(&context, command);
         let outcome = self.finish_command(context, result)?;
+        // Refusals are stored too. Otherwise a delayed duplicate could succeed after the client was
+        // told that the command had failed.
         self.end_session(command.session, command.seq, &outcome)?;
         Ok(outcome)
     }
@@ -320,8 +335,10 @@ impl<'a> Batch<'a> {
         }
     }
 
+    /// Executes the commands of a bundle in order, each with its own session and outcome.
     fn run_bundle(&mut self, context: &CommandContext, bundle: &Bundle) -> Result<Done, Abort> {
-        // Other commands take ids from the index of their entry.
+        // Other commands derive ids from the index of their entry, so two of them in one entry
+        // would get the same id.
         let may_share = |command: &Command| matches!(command.op, Some(Op::Put(_) | Op::Txn(_)));
         if !bundle.commands.iter().all(may_share) {
             return Err(context.unreadable("a bundle has only puts and transactions".to_owned()));
@@ -347,7 +364,8 @@ impl<'a> Batch<'a> {
         result
     }
 
-    /// Lends the keys to `change`, with their fields of the meta record.
+    /// Runs `change` on the key-value store. The `kv` crate does not know this crate's meta record,
+    /// so its fields are copied in and back out.
     pub(super) fn with_keys<T>(&mut self, change: impl FnOnce(&mut kv::Batch<'_, 'a>) -> T) -> T {
         let all = &mut self.meta;
         let meta = kv::record::Meta {
@@ -385,7 +403,8 @@ impl<'a> Batch<'a> {
         self.with_keys(|keys| keys.sweep(index, keep, is_requested))
     }
 
-    /// Refuses a change of data while an operator keeps the cluster read-only.
+    /// Refuses a change of data while an operator keeps the cluster read-only. It compares the
+    /// entry's timestamp, so all replicas agree on when that ends.
     pub(super) fn check_writable(&self, context: &CommandContext) -> Result<(), Abort> {
         if context.time_ms < self.meta.read_only_until_ms {
             return Err(refuse(Refusal::ReadOnly, "the cluster is read-only"));
@@ -393,7 +412,8 @@ impl<'a> Batch<'a> {
         Ok(())
     }
 
-    /// Ends a command: builds the outcome.
+    /// Builds a command's outcome. A refusal is the same on every replica and becomes an ordinary
+    /// outcome. An error concerns only this replica, so it must never be reported as one.
     fn finish_command(
         &mut self,
         context: CommandContext,
@@ -422,7 +442,8 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// Whether a client asks for a change of keys. Leases that end still delete theirs.
+/// Whether a client asks to change keys. Lease expiry does not count: it deletes its keys even
+/// while the cluster is read-only.
 fn changes_keys(op: &Option<Op>) -> bool {
     match op {
         Some(Op::Put(_) | Op::Delete(_) | Op::LeaseRevoke(_)) => true,

@@ -1,8 +1,11 @@
 //! Client sessions: a command that is sent twice is executed once.
 //!
-//! A session stores the outcome of its last command. Sessions end by a command. If there are too
-//! many, the least recently used one is dropped. Use is measured in log entries, so all replicas
-//! drop the same one.
+//! A client whose request timed out cannot know whether it was committed, so its retry may put the
+//! command into the log twice. The client therefore numbers its commands, and the session stores
+//! the number and outcome of the last one (Raft thesis 6.3).
+//!
+//! A command closes a session. If there are too many, the least recently used one is evicted. Use
+//! is measured in log indexes and not in time, so all replicas evict the same one.
 
 use super::apply::{Batch, CommandContext, NOTHING};
 use super::command::{Done, Outcome, SessionClose, SessionDone};
@@ -33,15 +36,23 @@ impl Batch<'_> {
         seq: u64,
     ) -> Result<Option<Outcome>, Abort> {
         let key = keys::session(id);
+        // Never recreate a missing session: its last outcome is gone, so a retry would be executed
+        // a second time.
         let raw = self.over.get(&key)?.ok_or_else(unknown)?;
         let mut session: Session = decode("session", raw.clone())?;
         let valid_from = self.meta.site.as_ref().map_or(0, |site| site.sessions_from);
+        // A session of another user looks like a missing one, because its outcome may contain
+        // values that this user must not read. Sessions from before this site became a standby are
+        // void too.
         if session.owner != context.user || session.used_index < valid_from {
             return Err(unknown());
         }
+        // A new session is at zero, so a command with that number would not be a new one.
         if seq == 0 {
             return Err(refuse(Refusal::Invalid, "sequence numbers start at 1"));
         }
+        // The client has moved on, so this is a delayed duplicate. Its outcome is no longer stored,
+        // and executing it could undo a later write.
         if seq < session.seq {
             return Err(refuse(
                 Refusal::SessionStale,
@@ -49,6 +60,7 @@ impl Batch<'_> {
             ));
         }
         let replay = session.outcome.clone().filter(|_| seq == session.seq);
+        // A retry counts as use too: a client that is still retrying needs its session most.
         self.over
             .replace(keys::session_use(session.used_index, id), Some(&[]), None);
         session.used_index = context.index;
@@ -83,6 +95,7 @@ impl Batch<'_> {
     }
 
     pub(super) fn session_open(&mut self, context: &CommandContext) -> Result<Done, Abort> {
+        // The id comes from the entry's index, so it is unique and the same on every replica.
         let id = self.new_id(context);
         let session = Session {
             used_index: context.index,
@@ -111,7 +124,7 @@ impl Batch<'_> {
         Ok(NOTHING)
     }
 
-    /// Orders the session `id` by its use in the entry `index`.
+    /// Adds the session to the index that orders sessions by their last use.
     fn record_use(&mut self, id: u64, index: u64) {
         let key = keys::session_use(index, id);
         self.over.replace(key, None, Some(Bytes::new()));
@@ -120,6 +133,7 @@ impl Batch<'_> {
     /// Drops the least recently used sessions while there are too many.
     fn evict(&mut self) -> Result<(), Error> {
         for _ in 0..EVICTIONS_MAX {
+            // At least one, or a new session would be evicted by the entry that opens it.
             if self.meta.sessions <= self.meta.limits.sessions_max.max(1) {
                 return Ok(());
             }
@@ -132,6 +146,7 @@ impl Batch<'_> {
                 id,
                 &raw.ok_or_else(|| Error::corrupt("a session is missing"))?,
             )?;
+            // The next scan starts here, so it need not skip the deleted records before it.
             self.meta.session_floor = used_index;
         }
         Ok(())
@@ -147,7 +162,8 @@ impl Batch<'_> {
     }
 }
 
-/// The part of an outcome that a session stores: without the records it returned, if it is large.
+/// The part of an outcome that a session stores. A large one loses the records that it returned,
+/// which bounds the size of sessions. A retry still learns whether the command took effect.
 fn outcome_to_store(outcome: &Outcome) -> Outcome {
     let mut outcome = outcome.clone();
     if outcome.encoded_len() <= OUTCOME_BYTES_MAX {

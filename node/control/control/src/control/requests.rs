@@ -1,4 +1,7 @@
 //! Requests of this node's clients, and those that peers forward.
+//!
+//! A request is retried here only if it certainly was not executed. In every other case the client
+//! gets an error with an unknown outcome, because a second attempt could apply a write twice.
 
 #[cfg(test)]
 mod retry_tests;
@@ -28,25 +31,24 @@ use transport::Inbound;
 use transport::wire::ProbeAnswer;
 use worker_protocol::Call;
 
-/// Ticks that a former leader has to answer forwarded requests after its successor is known; 50 ms
-/// in the profile `lan`.
+/// Ticks that a former leader has to respond to forwarded requests after its successor is known; 50
+/// ms in the `lan` profile.
 const SUCCESSOR_TICKS: u32 = 5;
 
 /// Pause before a request that found no leader is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(30);
 
-/// Time before its deadline at which a request that found no leader fails. It is longer than the
-/// interval of the periodic tasks: a requester that gives up first cannot know that the command was
-/// not executed.
+/// A request that finds no leader fails this long before its deadline, which is more than the
+/// interval of the periodic tasks. The client thus learns that the command was not executed. If its
+/// own timeout fired first, it would have to assume an unknown outcome.
 const RESPONSE_TIME: Duration = Duration::from_millis(200);
 
-/// Bytes of entries that an archive gets at a time.
+/// Maximum bytes of entries in one read for the log archive.
 const ARCHIVE_BYTES: u64 = 4 << 20;
 
 /// A request that waits for a leader.
 pub(crate) struct PendingRequest {
     request: PeerRequest,
-    /// Receives the response.
     responder: Responder,
     deadline: Instant,
     /// The request is not retried earlier.
@@ -56,7 +58,7 @@ pub(crate) struct PendingRequest {
 /// Proposals in progress, and requests that wait for something else.
 #[derive(Default)]
 pub(super) struct Requests {
-    /// Requesters of proposals. Reads have their ids from here, too.
+    /// Requesters of proposals. Reads draw their ids from here too, so the two never collide.
     pub(super) responders: Requesters<Responder>,
     pub(super) bundle: OpenBundle,
     /// Requests that wait for a leader.
@@ -69,8 +71,8 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    /// Lets a request wait for a leader. The commands of a bundle wait alone, each until its own
-    /// deadline.
+    /// Parks a request until there is a leader. A bundle is split into its commands, because each
+    /// has its own deadline.
     pub(super) fn park(&mut self, parked: PendingRequest) {
         let PendingRequest {
             request:
@@ -219,7 +221,8 @@ impl Control {
         }
     }
 
-    /// Reads entries for an archive of the log.
+    /// Reads entries for an archive of the log. It returns only applied entries, because an
+    /// uncommitted one could still be overwritten.
     fn read_log(&self, host: &Host, from: Index, reply: Reply<LogEntries>) {
         let (applied, _) = self.group.replica.applied();
         let (removed, _) = self.group.replica.raft().log().base();
@@ -286,7 +289,7 @@ impl Control {
             }
             _ => None,
         };
-        // Without an input the node ends, which informs the requesters.
+        // No input means that the node is failing, and its shutdown informs the requesters.
         let Some(input) = self.group.on_result(result, host) else {
             return;
         };
@@ -298,7 +301,8 @@ impl Control {
         let Some(answer) = answer else { return };
         for (needed, reply) in waiting {
             match &answer {
-                // It began before the request. A backup would lack acknowledged writes.
+                // This snapshot began before the request, so a backup made from it could lack
+                // acknowledged writes. Take another one.
                 Ok(taken) if taken.index < needed => self.on_snapshot_request(host, reply),
                 _ => drop(reply.send(answer.clone())),
             }
@@ -306,7 +310,7 @@ impl Control {
     }
 
     /// Handles a request that a peer forwarded: as the leader, or with an error. It is never
-    /// forwarded again.
+    /// forwarded again, so nodes that disagree about the leader cannot pass it around in a loop.
     fn on_forward(
         &mut self,
         host: &mut Host,
@@ -320,7 +324,7 @@ impl Control {
             Ok(ask) => ask,
             Err(error) => return responder.fail(error),
         };
-        // A transfer needs no entry, and is the remedy for a leader that is behind.
+        // A leadership transfer needs no entry, and is the remedy for a leader that is behind.
         let is_transfer = matches!(ask, PeerRequest::Change(MemberChange::Transfer { .. }));
         if !is_transfer && !self.group.backlog().accepts_commands(&host.shared.knobs) {
             let error = Error::new(Code::Overloaded, "the leader is behind in applying entries")
@@ -369,7 +373,8 @@ impl Control {
         }
     }
 
-    /// Repeats a request that was not executed. One from a peer is repeated by that peer.
+    /// Schedules a retry of a request that was not executed. A forwarded request goes back to its
+    /// peer instead, which retries it.
     pub(super) fn retry_later(
         &mut self,
         host: &Host,
@@ -408,7 +413,7 @@ impl Control {
         }
     }
 
-    /// Sends a worker's call to the right manager.
+    /// Sends a worker's request to the manager `to`, or to the leader if `to` is `None`.
     fn dispatch(
         &mut self,
         host: &mut Host,
@@ -430,7 +435,8 @@ impl Control {
         }
     }
 
-    /// Passes a worker's call to this node's manager.
+    /// Passes a worker's request to this node's manager. It never waits for room in the queue,
+    /// because that would block the event loop.
     fn call_manager(&self, call: Call, responder: Responder) {
         let answer =
             move |reply: Result<_, Error>| responder.respond(reply.map(PeerResponse::Dispatch));
@@ -448,7 +454,7 @@ impl Control {
         }
     }
 
-    /// Proposes a client's command.
+    /// Proposes a client's command, unless the leader must refuse it.
     fn propose_command(
         &mut self,
         host: &mut Host,
@@ -456,6 +462,8 @@ impl Control {
         responder: Responder,
         deadline: Instant,
     ) {
+        // Checks that depend on this node (its disk, version or timers) belong here, before the
+        // log. Once the entry is committed, every replica must reach the same outcome.
         if let Err(error) = self.members.check_uncontested() {
             return responder.fail(error);
         }
@@ -484,6 +492,7 @@ impl Control {
             .hint("the command was not executed; upgrade all members first");
             return responder.fail(error);
         }
+        // Most lease renewals need no entry, only a quorum's confirmation that this node leads.
         if self.renew(host, &command).is_some() {
             return self.confirm_renewal(host, command, responder, deadline);
         }
@@ -492,6 +501,7 @@ impl Control {
         if let Err(error) = checked.and_then(|()| self.check_raise(host, &mut command)) {
             return responder.fail(error);
         }
+        // The time goes into the entry, so that applying it reads no clock.
         let command = self.stamp(host, command);
         let request = Some(self.requests.responders.add(responder));
         let input = Input::Propose {
@@ -518,14 +528,15 @@ impl Control {
         }
         let answer = send_to_peer(host, leader, ask.clone(), deadline);
         let (results, clock) = (self.result_sender.clone(), host.shared.env.clock.clone());
+        // A dead leader never responds. Stop waiting for it soon after another one is elected.
         let successor = successor(self.requests.leader.subscribe(), leader);
         let timing = host.shared.config.profile.timing();
         let grace = timing.tick * SUCCESSOR_TICKS;
         host.shared.tasks.spawn(async move {
             let succeeded = async {
                 let next = successor.await;
-                // A leader that transferred leadership gracefully still answers requests that it
-                // has started.
+                // A leader that handed over gracefully still responds to the requests that it has
+                // started.
                 clock.sleep(grace).await;
                 next
             };
@@ -560,6 +571,7 @@ impl Control {
             .into_iter()
             .enumerate()
         {
+            // A parked request is in no log, so both errors can promise that it was not executed.
             if now.plus(RESPONSE_TIME) >= parked.deadline {
                 parked.responder.fail(no_leader());
             } else if place >= limit {
@@ -587,9 +599,9 @@ fn send_to_peer(
     async move { PeerResponse::decode(response.await?) }
 }
 
-/// Adds the version of this member. Refuses a command that the feature level does not allow: a
-/// leader with an older version would not see what it does not know, such as a condition, and
-/// execute the rest.
+/// Stamps the command with this member's version, and refuses it if the feature level does not
+/// allow it. A leader with an older version would drop the fields that it does not know, such as a
+/// condition, and execute the rest.
 fn prepare_forward(level: &FeatureLevel, ask: &mut PeerRequest) -> Result<(), Error> {
     let PeerRequest::Propose(command) = ask else {
         return Ok(());
@@ -598,15 +610,19 @@ fn prepare_forward(level: &FeatureLevel, ask: &mut PeerRequest) -> Result<(), Er
     level.check(command)
 }
 
-/// Commands that a leader accepts although its disk is nearly full: they free space, or keep the
-/// leases of active clients, or fence this site. Partitions need leaders to be read, and to remove
-/// old records. A client opens a session before it deletes or compacts; their number is limited.
+/// Whether a leader accepts `command` although its disk is nearly full. Refusing everything would
+/// also refuse the commands that end the shortage.
+///
+/// Allowed are commands that free space, keep the leases of active clients alive, or fence this
+/// site. Partitions need leaders in order to be read and to remove old records. A client opens a
+/// session before it deletes or compacts, and the number of sessions is limited.
 fn is_allowed_when_full(command: &Command, cluster: &state::ClusterState) -> bool {
     use topics::Command::{BrokerRegister, PartitionsBehind, PartitionsLead, ReplicasRemoved};
     use topics::Command::{BrokerUpdate, ReplicasDeleted, ShareHold, TopicRemove, TopicSet};
     if let Some(Op::Cluster(command)) = &command.op {
         let command = state::ClusterCommand::from_json(&command.json);
-        // Otherwise each new leader would report the full disk again, and no backup its failure.
+        // Without these records, each new leader would raise the full-disk alert again, and a
+        // backup could not report its failure.
         if let Ok(state::ClusterCommand::Control(
             state::ControlCommand::AlertsRecord { .. } | state::ControlCommand::Backup { .. },
         )) = &command
@@ -616,7 +632,7 @@ fn is_allowed_when_full(command: &Command, cluster: &state::ClusterState) -> boo
         if let Ok(state::ClusterCommand::Fleet(command)) = &command {
             return command.is_allowed_on_full_disk(&cluster.fleet);
         }
-        // Like the removal of a worker, that of a machine lets its tasks fail over.
+        // Removing a machine, like removing a worker, lets its tasks fail over.
         if let Ok(state::ClusterCommand::Control(state::ControlCommand::MachineUpdate { .. })) =
             &command
         {
@@ -668,8 +684,9 @@ async fn successor(mut leads: watch::Receiver<NodeId>, leader: NodeId) -> NodeId
     }
 }
 
-/// Error of a request that `leader` had not answered before `next` became leader. Without it the
-/// request would wait for a failed node until its own deadline (scenario `leader-crash`, seed 227).
+/// The error for a request to which `leader` had not responded when `next` became leader. Without
+/// it the request would wait for a failed node until its own deadline (scenario `leader-crash`,
+/// seed 227). The outcome is unknown, because `next` may have the entry and commit it.
 fn superseded(leader: NodeId, next: NodeId) -> Error {
     let message = format!("node {leader} had not answered when node {next} became leader");
     Error::new(Code::NotLeader, message)
