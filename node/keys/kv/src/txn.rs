@@ -1,8 +1,9 @@
 //! Transactions: comparisons, then the steps of one branch, all at one revision.
 //!
-//! A step may be a transaction itself. All comparisons see the state before the outermost one: the
-//! branches are chosen first, then executed. So a transaction is rejected before its first write,
-//! except if it reads or changes too much.
+//! The semantics are those of etcd's `Txn`. A step may be a transaction itself. All comparisons see
+//! the state before the outermost one: the branches are chosen first, then executed. So a
+//! transaction is rejected before its first write, unless it reads or changes too much; then its
+//! writes are rolled back.
 
 use super::batch::{Abort, Batch, CommandContext, TXN_READ_BUDGET, refuse};
 use super::change::{check_delete, check_put, check_span, invalid};
@@ -17,7 +18,7 @@ use std::collections::BTreeSet;
 /// Maximum number of records in a page that an entry reads.
 const PAGE_RECORDS_MAX: u64 = 1_000;
 
-/// Maximum number of transactions inside each other.
+/// Maximum nesting depth of transactions. It bounds the recursion on client input.
 pub const TXN_DEPTH_MAX: usize = 16;
 
 /// What a transaction does with a range of keys.
@@ -27,7 +28,8 @@ pub enum Access {
     Write,
 }
 
-/// The most records that a step returns.
+/// Upper bound on the records that a step returns. An empty `range_end` means a single key, and a
+/// `limit` of zero means no limit.
 fn records_of(returns_records: bool, range_end: &[u8], limit: u64) -> usize {
     match (range_end, limit) {
         _ if !returns_records => 0,
@@ -38,14 +40,14 @@ fn records_of(returns_records: bool, range_end: &[u8], limit: u64) -> usize {
 }
 
 impl Delete {
-    /// The most records that it returns.
+    /// Upper bound on the records that the deletion returns.
     pub fn records_max(&self) -> usize {
         records_of(self.prev, &self.range_end, self.limit)
     }
 }
 
 impl Txn {
-    /// The most records that either branch returns.
+    /// Upper bound on the records that either branch returns.
     pub fn records_max(&self) -> usize {
         let of_step = |op: &TxnOp| match &op.step {
             Some(TxnStep::Put(put)) => put.prev.into(),
@@ -58,7 +60,8 @@ impl Txn {
         of_branch(&self.success).max(of_branch(&self.failure))
     }
 
-    /// The key ranges that the transaction may access, each as key and end as in [`Get`].
+    /// The key ranges that the transaction may access, each as key and end as in [`Get`]. Both
+    /// branches count, because the choice between them is not known in advance.
     pub fn ranges(&self) -> Box<dyn Iterator<Item = (Access, &Bytes, &[u8])> + '_> {
         let compares = self.compare.iter();
         let compares = compares.map(|compare| (Access::Read, &compare.key, &compare.range_end[..]));
@@ -73,7 +76,7 @@ impl Txn {
         Box::new(compares.chain(steps))
     }
 
-    /// Whether no branch changes a key. Then it needs no entry: see [`crate::TxnCursor`].
+    /// Whether no branch changes a key. Then it needs no log entry: see [`crate::TxnCursor`].
     pub fn only_reads(&self) -> bool {
         self.ranges().all(|(access, ..)| access == Access::Read)
     }
@@ -98,6 +101,7 @@ fn one<'t, T: 't>(item: T) -> Box<dyn Iterator<Item = T> + 't> {
 type Choices = Vec<bool>;
 
 impl<'a> Batch<'_, 'a> {
+    /// Executes a transaction atomically: a refused one changes no key.
     pub fn txn_command(
         &mut self,
         context: &mut CommandContext,
@@ -105,20 +109,24 @@ impl<'a> Batch<'_, 'a> {
     ) -> Result<TxnDone, Abort> {
         check(txn)?;
         let mut choices = Choices::new();
-        // A comparison with an invalid range is refused later. No other one may scan up to its key.
+        // Leave out invalid ranges. Their comparison is refused later, and until then they must not
+        // widen the scans of the valid ones.
         let ranges = txn.ranges();
         let ranges = ranges.filter(|(_, key, end)| !end.is_empty() && check_span(key, end).is_ok());
         let ranges = ranges.map(|(_, key, end)| KeyRange::new(key, &Bytes::copy_from_slice(end)));
         let scans = SharedScans::new(ranges.map(|range| range.bounds()).collect());
+        // Choose all branches before the first write. Otherwise a nested comparison would see the
+        // writes of earlier steps, unlike in etcd.
         self.choose(context, &scans, txn, &mut choices)?;
-        // The number of changes and the size of the outcome are only known afterwards.
+        // The number of changes and the size of the outcome are known only after execution, so a
+        // limit can be hit halfway. Save what is needed to undo the writes.
         let (counts, used) = ((self.meta.keys, self.meta.history_bytes), context.used);
         self.over.begin();
         let done = self.execute_txn(context, &scans, txn, &mut choices.into_iter());
         if let Err(Abort::Refused(_)) = &done {
             self.over.roll_back();
             (self.meta.keys, self.meta.history_bytes) = counts;
-            // The read budget stays used, because the reads took time.
+            // The read budget is not refunded, because the reads took time all the same.
             let budget = context.used.read_budget;
             (context.events, context.used) = (0, used);
             context.used.read_budget = budget;
@@ -127,8 +135,9 @@ impl<'a> Batch<'_, 'a> {
         done
     }
 
-    /// Evaluates the comparisons of `txn` and of the transactions in the chosen branch. Checks what
-    /// its steps need of the state: leases, keys and revisions.
+    /// Evaluates the comparisons of `txn` and of the transactions in the chosen branch. Also checks
+    /// the preconditions of its steps (leases, keys and revisions), so that they cannot fail after
+    /// an earlier step has written.
     fn choose(
         &self,
         context: &mut CommandContext,
@@ -177,7 +186,7 @@ impl<'a> Batch<'_, 'a> {
         Ok(TxnDone { succeeded, results })
     }
 
-    /// Reads inside a transaction.
+    /// Reads inside a transaction, and sees the writes of its earlier steps.
     fn get(
         &self,
         context: &mut CommandContext,
@@ -187,6 +196,8 @@ impl<'a> Batch<'_, 'a> {
         let budget = &mut context.used.read_budget;
         let view = scans.view(&*self.over);
         let mut cursor = RangeCursor::new(get, context.revision, PAGE_RECORDS_MAX);
+        // An ordinary range read can pause and continue later. This one is part of a log entry and
+        // blocks all entries behind it, so it must fit into the budget or be refused.
         let done = cursor
             .read_slice(&view, budget)?
             .ok_or_else(too_many_reads)?;
@@ -245,7 +256,8 @@ struct Written<'t> {
 }
 
 impl<'t> Written<'t> {
-    /// Adds the writes of the next step. A key may be put only once, and not also be deleted.
+    /// Adds the writes of the next step. As in etcd, a key may be put only once and not also be
+    /// deleted: all steps share one revision, at which the key can have only one value.
     fn add(&mut self, step: Written<'t>) -> Result<(), Abort> {
         let is_deleted = |deletes: &[KeyRange], puts: &BTreeSet<&Bytes>| {
             !puts.is_empty() && deletes.iter().any(|span| span.contains_any(puts))
@@ -266,7 +278,8 @@ impl<'t> Written<'t> {
         Ok(())
     }
 
-    /// Adds the writes of the other branch: only one of them is executed.
+    /// Adds writes without checking for conflicts. That is right for the other branch, because only
+    /// one of the two is executed.
     fn merge(&mut self, other: Written<'t>) {
         // `append` would copy all keys for each step.
         self.puts.extend(other.puts);
@@ -274,7 +287,8 @@ impl<'t> Written<'t> {
     }
 }
 
-/// Rejects a transaction with a malformed step, or with two writes to one key in a branch.
+/// Rejects a transaction with a malformed step, or with two writes to one key in a branch. It
+/// checks both branches and reads no state, so validity does not depend on the data.
 pub(super) fn check(txn: &Txn) -> Result<(), Abort> {
     check_txn(txn, 1).map(drop)
 }
@@ -315,6 +329,7 @@ fn check_branch(branch: &[TxnOp], depth: usize) -> Result<Written<'_>, Abort> {
             }
             None => return Err(invalid("unknown transaction step")),
         };
+        // A step's own condition could fail after earlier steps have written.
         if conditional {
             return Err(invalid(
                 "transaction steps cannot have conditions; use `compare`",
