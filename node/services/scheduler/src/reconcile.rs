@@ -20,6 +20,7 @@ pub fn reconcile(view: &ClusterView, context: &LeaderContext) -> Plan {
     Reconciler::default().pass(view, context)
 }
 
+/// The tasks of one service, by slot number.
 type Slots<'a> = BTreeMap<u64, Vec<&'a Task>>;
 
 /// One round over some services.
@@ -41,7 +42,7 @@ pub(super) struct Round<'a> {
 pub(super) struct NextCheck {
     /// At this time at the latest, milliseconds. None: never.
     pub(super) wake_ms: Option<u64>,
-    /// In every pass: it waits for something outside its own state that has no known time.
+    /// Check it in every pass: it waits for an external event whose time is unknown.
     pub(super) is_every_pass: bool,
 }
 
@@ -75,6 +76,8 @@ impl<'a> Round<'a> {
             }
             looked.push((service, slots, self.next_check));
         }
+        // Decide nothing about services while facts about their tasks are about to change. A
+        // rollout would otherwise count a task as available that this round marks as lost.
         if !self.changes.is_empty() {
             return;
         }
@@ -82,7 +85,7 @@ impl<'a> Round<'a> {
             self.next_check = note;
             if let Some(service) = self.view.services.get(&id) {
                 self.service(service, &slots);
-                // A better spread depends on the tasks of all services.
+                // Whether a better spread exists depends on the tasks of all services.
                 self.next_check.is_every_pass |= service.rebalancing;
             }
             self.next_checks.push((id, self.next_check));
@@ -103,8 +106,8 @@ impl<'a> Round<'a> {
             self.check_task_worker(task, slot);
             self.check_writer(task);
         }
-        // A lost task can be deleted too. If its worker comes back with it, the task is unknown and
-        // is stopped.
+        // A lost task can be deleted too. If its worker comes back with it, the task is no longer
+        // among the worker's assignments, and the worker stops it.
         let ended = task.state.is_end() || self.presumed_ended(task);
         if task.desired == Desired::Remove && ended {
             self.changes.push(Change::DeleteTask { task: id });
@@ -114,7 +117,9 @@ impl<'a> Round<'a> {
     fn check_task_worker(&mut self, task: &'a Task, slot: &[&'a Task]) {
         let id = task.id;
         match self.view.status_of(task) {
+            // Pending: it has no worker yet.
             None if task.worker.is_none() => {}
+            // Its worker was removed, so no report will ever end this task.
             None => {
                 let is_stop_requested = task.desired != Desired::Run;
                 let state = if is_stop_requested {
@@ -125,6 +130,7 @@ impl<'a> Round<'a> {
                 self.changes.push(Change::MarkLost { task: id });
                 self.changes.push(Change::End { task: id, state });
             }
+            // Lost is not ended: the worker may only be cut off, with the task still running.
             Some(Status::Down) if task.lost_ms.is_none() => {
                 self.changes.push(Change::MarkLost { task: id });
             }
@@ -134,8 +140,9 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Gives up a lost task whose lease has expired. This comes before its slot gets another task:
-    /// otherwise its worker could return, get a new lease, and start it beside that one.
+    /// Gives up a lost task whose lease has expired. This must happen before its slot gets another
+    /// task. Otherwise its worker could return, get a new lease, and run it alongside the
+    /// replacement.
     fn check_lease(&mut self, task: &Task) {
         let Some(wait_ms) = task.presumed_end_ms(&self.context.leases) else {
             return;
@@ -145,8 +152,9 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Handles a lost task whose worker is back: the task is stopped if a replacement runs or has
-    /// another version. A task on trial in a ramp is no replacement for one of the old version.
+    /// Handles a lost task whose worker is back. The task is stopped if a replacement is available
+    /// or has another version; otherwise it stays, because it may be the only one that serves. A
+    /// new version that a ramp is still testing does not replace a task of the old one.
     fn on_worker_back(&mut self, task: &'a Task, slot: &[&'a Task]) {
         self.changes.push(Change::ClearLost { task: task.id });
         let service = self.view.services.get(&task.service);
@@ -167,6 +175,7 @@ impl<'a> Round<'a> {
         }
     }
 
+    /// Runs the stages for one service; the crate documentation describes each.
     fn service(&mut self, service: &'a Service, slots: &Slots<'a>) {
         if service.removing {
             if slots.is_empty() {
@@ -202,6 +211,8 @@ impl<'a> Round<'a> {
             ],
         };
         for stage in stages {
+            // The view does not include this round's changes yet. A later stage would decide on
+            // stale data, and could change the same slot or spend the same budget again.
             if self.changes.len() > before {
                 return;
             }
@@ -209,8 +220,9 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// If one task completed the job of its slot, removes the others, so that the job is not done
-    /// twice. But a running task of the same version stays, and its result counts from then on.
+    /// If one task has completed the job of its slot, removes the others, so that the job does not
+    /// run twice. The exception is a running task of the same version: it stays, and its result
+    /// counts from then on.
     fn finish_jobs(&mut self, service: &'a Service, wanted: &[Slot<'a>]) {
         for slot in wanted {
             let Some((done, others)) = slot.finished_job(service) else {
@@ -234,6 +246,8 @@ impl<'a> Round<'a> {
             {
                 continue;
             }
+            // A failover should not wait for a new version that may never start, so it can fall
+            // back to the version of the lost task.
             let version = match self.fallback(service, slot) {
                 Some(lost) => lost.version,
                 None => version_for(service, slot, wanted),
@@ -277,6 +291,8 @@ impl<'a> Round<'a> {
         if self.is_absent(service, slot) || self.awaits_return(service, slot) {
             return false;
         }
+        // A slot without a live task is not necessarily free. A lost task may still be running, and
+        // a service with a lease or a single-writer volume must never have two.
         match slot.availability(&service.current.spec, &self.context.leases) {
             SlotAvailability::Open => true,
             SlotAvailability::Blocked => false,
@@ -293,7 +309,8 @@ impl<'a> Round<'a> {
             && worker.is_none_or(|worker| worker.status != Status::Ready)
     }
 
-    /// Deletes the oldest ended tasks of each slot.
+    /// Deletes the oldest ended tasks of each slot. The newest always stays, because the back-off
+    /// is computed from it.
     fn prune(&mut self, _: &'a Service, wanted: &[Slot<'a>]) {
         for slot in wanted {
             let ended = slot.tasks.iter().filter(|task| task.state.is_end());
@@ -328,7 +345,8 @@ impl<'a> Round<'a> {
         self.next_check.is_every_pass = true;
     }
 
-    /// Whether `at_ms` has come. If not, the next pass is due then.
+    /// Whether `at_ms` has come. If not, schedules a check for that time. Time conditions must go
+    /// through here: a plain comparison would leave the service waiting with nothing to wake it.
     pub(super) fn is_due(&mut self, at_ms: u64) -> bool {
         let come = at_ms <= self.context.now_ms;
         if !come {
@@ -343,6 +361,8 @@ impl<'a> Round<'a> {
         self.is_due(self.context.measured_from(since_ms).saturating_add(wait_ms))
     }
 
+    /// Whether a lost task that is being removed can count as ended without a report from its
+    /// worker. A task with a lease must wait for the lease to expire.
     fn presumed_ended(&mut self, task: &Task) -> bool {
         match task.presumed_end_ms(&self.context.leases) {
             None => false,
@@ -356,7 +376,7 @@ impl<'a> Round<'a> {
 
 /// The version for a new task in an empty slot. If the slot lost its task for a reason other than
 /// the rollout, it keeps its version until the rollout reaches it, as long as that version is
-/// stored.
+/// stored. Otherwise crashes would spread a new version past a pause or a canary limit.
 fn version_for(service: &Service, slot: &Slot<'_>, wanted: &[Slot<'_>]) -> u64 {
     let current = service.current.template_version;
     let previous = service
@@ -389,9 +409,9 @@ pub(super) fn version_after_stop(service: &Service, task: &Task) -> u64 {
     }
 }
 
-/// The new slots that get their tasks before `slot` in this round, and so count towards a canary
-/// limit. Zero without a live task of another version, as on a promoted standby: there is nothing
-/// to divide.
+/// The number of new slots that get their tasks before `slot` in this round, and so count towards a
+/// canary limit. Zero if no live task has another version, as on a promoted standby: then there is
+/// nothing to split between versions.
 fn added_before(service: &Service, slot: &Slot<'_>, wanted: &[Slot<'_>]) -> usize {
     let mut live = wanted.iter().flat_map(Slot::live);
     if live.all(|task| task.version == service.current.template_version) {
@@ -403,14 +423,17 @@ fn added_before(service: &Service, slot: &Slot<'_>, wanted: &[Slot<'_>]) -> usiz
     earlier.filter(|other| other.tasks.is_empty()).count()
 }
 
-/// Consecutive failures of `version` in `slot`, and when the next task may start after them.
+/// Consecutive failures of `version` in `slot`, and when the next task may start after them. The
+/// delay grows exponentially, so that a crash loop does not flood the log with tasks.
 pub(super) fn backoff(service: &Service, slot: &Slot<'_>, version: u64) -> (u32, u64) {
     let Some(last) = slot.newest_of(version).filter(|task| task.state.is_end()) else {
         return (0, 0);
     };
     let failed = match last.state {
+        // Losing its worker is not the task's fault, and must not delay the failover.
         _ if last.lost_ms.is_some() => false,
         State::Failed | State::Rejected => true,
+        // The slot needs another task, so even a clean exit is a loop to slow down.
         State::Complete => true,
         _ => last.counted,
     };
@@ -422,6 +445,7 @@ pub(super) fn backoff(service: &Service, slot: &Slot<'_>, version: u64) -> (u32,
     let ran_ms = last
         .up_since_ms()
         .map_or(0, |since| last.changed_ms.saturating_sub(since));
+    // A task that stayed up for the whole window was healthy, so the count starts again.
     let failures = if ran_ms >= restart.window_ms.max(1) {
         1
     } else {
@@ -437,8 +461,8 @@ pub(super) fn backoff(service: &Service, slot: &Slot<'_>, version: u64) -> (u32,
 pub(super) struct Budget {
     /// Tasks that may stop before a replacement runs.
     pub(super) spare: i64,
-    /// The same for tasks whose replacement finds no worker while they run. At least one, otherwise
-    /// a full cluster could never change.
+    /// The same for tasks whose replacement fits on no worker while they run. This allows at least
+    /// one unavailable replica, or a full cluster could never be updated.
     pub(super) yielding: i64,
     /// Tasks that may start before the old ones stop.
     pub(super) surge: i64,
@@ -460,6 +484,8 @@ impl Budget {
             slot.count_occupying().saturating_sub(regular) as i64
         });
         Budget {
+            // Replicas that are already missing, for whatever reason, use up the budget. So a
+            // rollout slows down or waits during an outage, instead of making it worse.
             spare: available - (needed - policy.unavailable),
             yielding: available - (needed - policy.unavailable.max(1)),
             surge: policy.surge - extra.sum::<i64>(),

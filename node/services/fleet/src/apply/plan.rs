@@ -1,5 +1,8 @@
-//! Applies plans of the scheduler. Each change is checked again: one that no longer applies is
-//! skipped, and the next pass decides again.
+//! Applies plans of the scheduler.
+//!
+//! The leader computes a plan from the state at one moment, and other entries can be committed
+//! before the plan is. So each change is checked again here. One that no longer applies is skipped,
+//! and the scheduler's next pass decides again.
 //!
 //! [`ClusterView::apply`](scheduler::ClusterView) defines the effect of a change. This
 //! module decides whether the change still applies, emits events, and updates the versions of the
@@ -29,10 +32,13 @@ impl Fleet {
         changes: &[Change],
         at: EntryContext,
     ) -> CommandResult {
+        // A plan also rests on what its leader knew outside the log, such as lease timers. That is
+        // valid only in the term in which the plan was made.
         if term != at.term {
             return CommandResult::Nothing;
         }
         let mut freed = BTreeSet::new();
+        // Group consecutive assignments, so that they share one computation of the workers' usage.
         let is_assign = |change: &Change| matches!(change, Change::Assign { .. });
         for run in changes.chunk_by(|a, b| is_assign(a) && is_assign(b)) {
             if let [change] = run {
@@ -42,6 +48,7 @@ impl Fleet {
                 self.assign_all(run, at);
             }
         }
+        // Collect garbage once per plan and not once per change.
         if !freed.is_empty() {
             self.drop_secret_versions();
         }
@@ -51,7 +58,7 @@ impl Fleet {
         CommandResult::Nothing
     }
 
-    /// The service that may need fewer specifications after `change`.
+    /// The service whose old specifications may become unused through `change`.
     fn frees(&self, change: &Change) -> Option<ServiceId> {
         match *change {
             Change::DeleteTask { task } => self.view.tasks.get(&task).map(|task| task.service),
@@ -69,6 +76,8 @@ impl Fleet {
             Change::MarkLost { task } => self.mark_lost(change, task, at),
             Change::ClearLost { task } => self.clear_lost(change, task, at),
             Change::End { task, .. } => {
+                // A plan may end a task only if its worker was removed. A worker that is merely
+                // down may still be running it.
                 let gone = self.status_of(task).is_none();
                 let unended = self.view.tasks.get(&task);
                 if gone && unended.is_some_and(|task| task.worker.is_some()) {
@@ -84,6 +93,8 @@ impl Fleet {
             } => self.set_rollout(change, service, version, rollout, at),
             Change::RollBack { service, version } => {
                 let entry = self.view.services.get(&service);
+                // The failures were counted for one version. They must not roll back an update that
+                // was committed since.
                 let fits = entry.is_some_and(|service| {
                     service.current.version == version && service.rollback_target().is_some()
                 });
@@ -117,6 +128,8 @@ impl Fleet {
     fn create(&mut self, change: &Change, id: TaskId, service: ServiceId, at: EntryContext) {
         let entry = self.view.services.get(&service);
         let next = self.view.next_task.0;
+        // Ids below the counter are taken, so a plan that is proposed twice creates its tasks once.
+        // The upper bound keeps a bad plan from exhausting the ids.
         let near = (next..=next.saturating_add(TASK_GAP_MAX)).contains(&id.0) && id.0 < u64::MAX;
         if !near || entry.is_none_or(|service| service.removing) {
             return;
@@ -169,18 +182,21 @@ impl Fleet {
             let need = needs.get(&(pending.service, pending.version));
             let fits =
                 |need: &Requirements<'_>| need.fits(&self.view, &usage, target, pending.slot);
+            // A different epoch means that the worker has registered again since the plan was made,
+            // so the scheduler's picture of it is out of date.
             if target.epoch != epoch || need.is_none_or(|need| fits(need).is_err()) {
                 continue;
             }
             self.assign(change, task, worker, at);
+            // Count the task at once, or the next assignment could overcommit the worker.
             if let Some(task) = self.view.tasks.get(&task) {
                 usage.place(task, worker);
             }
         }
     }
 
-    /// What is used on the workers that get a task. Volumes can be in use by tasks on any worker,
-    /// so they need all tasks.
+    /// The resources in use on the workers that get a task. A volume can be held by a task on any
+    /// worker, so assignments with volumes need the usage of the whole cluster.
     fn usage(
         &self,
         assigns: &[Change],
@@ -199,8 +215,9 @@ impl Fleet {
         ClusterUsage::of_workers(&self.view, &leader_context, workers)
     }
 
-    /// What the log knows about leases: a ready worker may hold one, and the leader has waited for
-    /// the leases of workers that are down.
+    /// A stand-in for the leader's lease timers, which are not replicated and so must not affect
+    /// the outcome. It assumes that a ready worker holds a lease, and that the leader has waited
+    /// out the leases of workers that are down.
     fn leader_context(&self, at: EntryContext) -> LeaderContext {
         let workers = self.view.workers.values();
         let ready = workers.filter(|worker| worker.status == Status::Ready);
@@ -218,7 +235,8 @@ impl Fleet {
         let Some(task) = self.view.tasks.get(&id) else {
             return;
         };
-        // Volumes that this assignment changes, and whether it places them.
+        // The volumes that this assignment changes, and whether it places them for the first time.
+        // This must be read before the change is applied.
         let fresh = |name: &String| match self.view.volumes.get(name) {
             Some(volume) if volume.is_replicated => Some((name.clone(), volume.worker.is_none())),
             Some(volume) if volume.copy.is_some() => None,
@@ -250,6 +268,8 @@ impl Fleet {
         let Some(task) = self.view.tasks.get(&id) else {
             return;
         };
+        // The desired state only moves forward: run, stop, remove. A stale plan must not revive a
+        // task that is being stopped.
         if task.desired >= desired {
             return;
         }
@@ -277,6 +297,7 @@ impl Fleet {
     }
 
     fn mark_lost(&mut self, change: &Change, id: TaskId, at: EntryContext) {
+        // The worker may have come back since the plan was made.
         let here = matches!(self.status_of(id), Some(Status::Ready | Status::Joining));
         let Some(task) = self.view.tasks.get(&id) else {
             return;
@@ -316,6 +337,8 @@ impl Fleet {
     }
 
     fn count_failure(&mut self, change: &Change, id: TaskId, at: EntryContext) {
+        // `counted` makes this idempotent: a repeated plan must not use up the rollout's failure
+        // limit twice.
         let task = self.view.tasks.get(&id).filter(|task| !task.counted);
         let Some(service) = task.map(|task| task.service) else {
             return;
@@ -329,8 +352,8 @@ impl Fleet {
         self.emit_task("task.failure_counted", id, message, at);
     }
 
-    /// Deletes a task that has ended or is presumed to. An older plan must not delete a task whose
-    /// worker is back.
+    /// Deletes a task that has ended or is presumed to have. A stale plan must not delete a task
+    /// whose worker is back, because its process may still be running.
     fn delete_task(&mut self, change: &Change, id: TaskId, at: EntryContext) {
         let back = self.status_of(id) == Some(Status::Ready);
         let Some(task) = self.view.tasks.get(&id) else {
@@ -360,12 +383,14 @@ impl Fleet {
         at: EntryContext,
     ) {
         let service = self.view.services.get(&id);
+        // Progress that was computed for one version says nothing about a newer one.
         let Some(service) = service.filter(|service| service.current.version == version) else {
             return;
         };
         let before = service.rollout;
-        // The scheduler changes no paused ramp and resumes no rollout: this was planned before
-        // the pause. Version 0.1 lets it resume the rollout.
+        // The scheduler never changes a paused ramp or resumes a rollout, so this change was
+        // planned before the pause and must not undo it. Version 0.1 did let it resume the rollout,
+        // and below feature level 0.2 all replicas must still behave alike.
         let keeps_pause = service.ramp().is_some()
             || rollout.phase == Phase::Running && at.feature_level >= base::feature_level::V0_2;
         if before == rollout || before.phase == Phase::Paused && keeps_pause {
@@ -423,6 +448,7 @@ impl Fleet {
         let Some(service) = service.filter(|service| service.removing) else {
             return;
         };
+        // The service stays until its last task is deleted, so that no task is left without one.
         if self.view.tasks.of_service(id).next().is_some() {
             return;
         }

@@ -1,28 +1,29 @@
-//! The worker's view of its lease: the right to run tasks of services that ask for one
+//! The worker's view of its lease: the permission to run tasks of services that ask for one
 //! (docs/reference/orchestration.md, section 3).
 //!
-//! Answered heartbeats grant the lease. It counts from the time before the heartbeat was sent, so
-//! the worker's end of the lease is never later than the managers'. It is never stored: after a
-//! restart the worker has no lease.
+//! Heartbeat responses grant the lease (Gray and Cheriton, "Leases", SOSP 1989). The worker counts
+//! it from before it sent the heartbeat, and the managers from after they responded. So it expires
+//! here first, however long the messages took, and the clocks need only run at about the same rate.
+//! It is never stored: after a restart the worker has no lease.
 
 use std::collections::VecDeque;
 
-/// Unanswered heartbeats that are remembered. An answer to an older one grants nothing.
+/// Maximum number of outstanding heartbeats that are remembered. A response to an older one grants
+/// nothing, which is safe: it can only shorten the lease.
 const IN_FLIGHT_LEN_MAX: usize = 64;
 
 /// The lease, and the heartbeats that request it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Lease {
-    /// End of the lease, milliseconds; zero: no lease.
+    /// Expiry of the lease in the worker's own time, milliseconds; zero means no lease.
     until_ms: u64,
     /// Number of the newest heartbeat.
     number: u64,
-    /// Numbers and send times (milliseconds) of unanswered heartbeats, oldest first.
+    /// Numbers and send times (milliseconds) of outstanding heartbeats, oldest first.
     in_flight: VecDeque<(u64, u64)>,
 }
 
 impl Lease {
-    /// End of the lease, milliseconds.
     pub(crate) fn until_ms(&self) -> u64 {
         self.until_ms
     }
@@ -43,17 +44,21 @@ impl Lease {
         self.number
     }
 
-    /// A heartbeat was answered with a lease.
+    /// Extends the lease after the heartbeat `number` was granted `lease_ms`.
     pub(crate) fn answered(&mut self, number: u64, lease_ms: u64) {
+        // Without the send time there is no safe point to count from.
         let Some(place) = self.in_flight.iter().position(|(sent, _)| *sent == number) else {
             return;
         };
         if let Some((_, sent_ms)) = self.in_flight.remove(place) {
+            // Count from the send time: a response that was delayed must not extend the lease past
+            // the managers' deadline. `max` keeps a reordered one from shortening it.
             self.until_ms = self.until_ms.max(sent_ms.saturating_add(lease_ms));
         }
     }
 
-    /// The connection is lost, so no more answers can arrive. The lease lasts until its end.
+    /// The connection is lost, so no more responses can arrive. The lease stays valid until it
+    /// expires, which lets tasks survive a short outage or a change of leader.
     pub(crate) fn disconnected(&mut self) {
         self.in_flight.clear();
     }

@@ -4,7 +4,8 @@
 //! [`Worker::step`] takes an input and the time and returns effects. The agent carries them out in
 //! order and feeds the results back.
 //!
-//! The worker does not depend on managers: without them, a few inputs are missing.
+//! The worker does not depend on managers. Without them it gets no new assignments and no lease,
+//! but it keeps running and restarting the tasks that need no lease.
 //!
 //! Invariants:
 //! - Assignments older than those on disk are never applied (compared by epoch, then version).
@@ -56,7 +57,7 @@ pub struct Worker {
     /// Due time of the next heartbeat, milliseconds.
     heartbeat_at_ms: u64,
     lease: Lease,
-    /// Whether the last answer to a heartbeat granted no lease, because assignments were missing.
+    /// Whether the last heartbeat response granted no lease, because assignments were missing.
     has_missed_lease: bool,
     /// Processes that carry the worker's marker but belong to none of its attempts, and the due
     /// time of the next kill, milliseconds.
@@ -67,8 +68,8 @@ pub struct Worker {
 
 impl Worker {
     /// Creates a worker from the state on disk and the running processes. Processes of the newest
-    /// attempt of each task are adopted; all others are orphans and are killed. `exits` has how the
-    /// newest attempts of the other tasks have ended, where that is known.
+    /// attempt of each task are adopted; all others are orphans and are killed. `exits` holds the
+    /// exit status of newest attempts that are no longer running, where it is known.
     pub fn resume(
         saved: PersistentState,
         found: Vec<RunningAttempt>,
@@ -88,6 +89,8 @@ impl Worker {
             shutdown: None,
         };
         let now_ms = worker.time_ms();
+        // Permits do not survive a restart. The worker's time stood still while it was down, so a
+        // saved permit would look valid after the lease had expired.
         worker
             .saved
             .tasks
@@ -108,8 +111,9 @@ impl Worker {
                 worker.orphans.insert((task, attempt), now_ms);
             }
         }
-        // A permit starts the next attempt of a waiting task. That one is not from before the
-        // restart, so it has not ended just because it was not found.
+        // Compute the inputs before granting permits. A permit starts the next attempt of a waiting
+        // task, and that new attempt must not be declared ended just because the scan for processes
+        // did not find it.
         let tasks = worker.saved.tasks.iter();
         let inputs: Vec<_> = tasks
             .map(|(id, task)| {
@@ -158,9 +162,9 @@ impl Worker {
     }
 
     /// When watchdogs kill the tasks that need a lease, in the worker's own time, milliseconds;
-    /// zero: no lease. This is later than the worker's own kill, so that a healthy worker can stop
-    /// its tasks gracefully, and early enough before the end of the lease for the watchdog to
-    /// finish.
+    /// zero means no lease. It is later than the worker's own kill, so that a healthy worker can
+    /// stop its tasks gracefully. It is also early enough for the watchdog to finish before the
+    /// lease expires.
     pub fn watchdog_deadline_ms(&self) -> u64 {
         let margin_ms = self.timing.lease_margin_ms / 2;
         self.lease.until_ms().saturating_sub(margin_ms)
@@ -205,7 +209,7 @@ impl Worker {
                 self.lease.disconnected();
             }
             Input::Adopted { from, by } => {
-                // Saved with the registration, which follows.
+                // No `Persist` here: the registration that follows saves it.
                 if self.saved.identity.cluster == from {
                     self.saved.identity.cluster = by;
                 }
@@ -218,6 +222,7 @@ impl Worker {
             Input::Removed { worker } => {
                 // The identity stays, so that managers recognise a removed worker. Registration
                 // under a new id replaces it.
+                // The check ignores a late message about an id that this worker no longer has.
                 if worker == self.saved.identity.worker {
                     self.remove_all_tasks(now_ms, &mut effects);
                 }
@@ -233,9 +238,10 @@ impl Worker {
                 if epoch == self.saved.epoch {
                     self.set_heartbeat_interval(heartbeat_interval_ms, now_ms);
                 }
-                // If managers have newer assignments, the lease might be for tasks that they have
-                // taken away from this worker. The same holds for a lease before the registration's
-                // first assignments.
+                // Accept a lease only if this worker has the assignments that it was granted for.
+                // If the managers have newer ones, they may already have moved a task elsewhere,
+                // and the lease would keep it running here. Version zero means that the
+                // registration has had no assignments yet.
                 let known = 1..=self.saved.assignments_version;
                 self.has_missed_lease =
                     epoch != self.saved.epoch || !known.contains(&assignments_version);
@@ -247,12 +253,14 @@ impl Worker {
                 incarnation,
                 number,
             } => {
+                // Report numbers are only meaningful within one incarnation.
                 if incarnation == self.saved.identity.incarnation {
                     self.saved.reports.acknowledged(number);
                 }
             }
             Input::Task(id, input) => match input {
-                // Only the core sends these.
+                // Only the worker itself may issue these. A permit from outside would bypass the
+                // lease and single-writer checks.
                 task_types::Input::Permit { .. }
                 | task_types::Input::Shutdown { .. }
                 | task_types::Input::Resumed { .. } => {}
@@ -279,7 +287,8 @@ impl Worker {
         in_order(effects)
     }
 
-    /// Panics if the state could not be read from the disk, or if a permit exceeds the lease.
+    /// Panics if the saved state would be rejected after a restart, or if a permit outlasts the
+    /// lease.
     fn check_invariants(&self) {
         assert!(self.saved.is_consistent());
         for task in self.tasks().filter(|task| task.assignment().spec.lease) {
@@ -301,7 +310,8 @@ impl Worker {
         }
     }
 
-    /// Sends the registration, with all tasks.
+    /// Sends the registration. It lists all tasks, so that the managers can catch up on whatever
+    /// happened while they were unreachable.
     fn connected(&mut self, effects: &mut Vec<Effect>) {
         self.connection = ConnectionState::Registering;
         effects.push(Effect::Register(Box::new(Registration {
@@ -326,15 +336,19 @@ impl Worker {
         effects: &mut Vec<Effect>,
     ) {
         let identity = self.saved.identity;
+        // A late response from a connection that has been closed since.
         if self.connection == ConnectionState::Disconnected {
             return;
         }
+        // Another cluster knows none of these tasks, so its assignments would remove them all.
         if identity.worker != WorkerId::default() && identity.cluster != cluster {
             let own = identity.cluster;
             return effects.push(Effect::RegistrationRejected(format!(
                 "this worker belongs to cluster {own}, not to {cluster}: to move it, start it with an empty data directory"
             )));
         }
+        // Epochs only move forward, and a restarted process needs a new one. Anything else is a
+        // stale response.
         if epoch < self.saved.epoch || (self.process_restarted && epoch == self.saved.epoch) {
             let own = self.saved.epoch;
             return effects.push(Effect::RegistrationRejected(format!(
@@ -348,9 +362,10 @@ impl Worker {
         }
         if epoch > self.saved.epoch {
             self.saved.epoch = epoch;
+            // Versions are compared only within one epoch.
             self.saved.assignments_version = 0;
-            // Keep the lease of the previous registration, because managers count it too. Ignore
-            // its outstanding answers.
+            // Keep the lease of the previous registration, because the managers still honor it.
+            // Ignore the responses to its outstanding heartbeats.
             self.lease.disconnected();
         }
         self.saved.identity = Identity {
@@ -363,10 +378,11 @@ impl Worker {
         self.connection = ConnectionState::Registered;
         self.heartbeat_at_ms = now_ms;
         effects.push(Effect::Persist);
+        // Resend all unacknowledged reports: they may have been lost with the last connection.
         effects.extend(self.reports().cloned().map(Effect::Report));
     }
 
-    /// Sets the heartbeat interval that the leader asks for.
+    /// Sets the heartbeat interval that the leader asks for. The leader can only shorten it.
     fn set_heartbeat_interval(&mut self, heartbeat_interval_ms: Option<u64>, now_ms: u64) {
         let usual_ms = self.timing.heartbeat_ms;
         let asked_ms =
@@ -388,6 +404,8 @@ impl Worker {
     /// Applies new assignments.
     fn assigned(&mut self, assignments: Assignments, now_ms: u64, effects: &mut Vec<Effect>) {
         let (version, tasks) = (assignments.assignments_version, assignments.tasks);
+        // Any manager can serve assignments, including one that lags. Going back to an older
+        // version could restart a task that another worker has taken over.
         if assignments.epoch != self.saved.epoch || version <= self.saved.assignments_version {
             return; // Outdated, or of another registration.
         }
@@ -396,6 +414,7 @@ impl Worker {
         }
         self.saved.assignments_version = version;
         effects.push(Effect::Persist);
+        // Assignments are the complete set and not a delta, so a task that is absent must go.
         let wanted: BTreeSet<TaskId> = tasks.iter().map(|given| given.task).collect();
         for id in self.ids() {
             if !wanted.contains(&id) {
@@ -408,7 +427,7 @@ impl Worker {
             let (id, desired) = (given.task, given.desired);
             let is_new = !self.saved.tasks.contains_key(&id);
             if given.spec.lease && (is_new || has_missed_lease) {
-                // The task needs a lease, and only a heartbeat gets one.
+                // The task needs a lease, and only a heartbeat gets one, so send it now.
                 self.heartbeat_at_ms = now_ms;
             }
             match self.saved.tasks.entry(id) {
@@ -422,7 +441,8 @@ impl Worker {
         }
     }
 
-    /// If the worker is shutting down, stops a task that cannot run without it.
+    /// If the worker is shutting down, stops the task if the shutdown covers all tasks, or if the
+    /// task needs a lease: nothing renews that once the worker has exited.
     fn stop_for_shutdown(&mut self, id: TaskId, now_ms: u64, effects: &mut Vec<Effect>) {
         let Some(retires) = self.shutdown else { return };
         let is_tied = |task: &Task| task.assignment().spec.lease;
@@ -452,6 +472,7 @@ impl Worker {
 
     /// Updates permits, then handles everything that is due.
     fn do_due(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+        // Permits first, so that no task acts on one that is out of date.
         self.grant_permits(now_ms, effects);
         for id in self.due(now_ms) {
             self.step_task(id, task_types::Input::Tick, now_ms, effects);
@@ -476,8 +497,10 @@ impl Worker {
         }
     }
 
-    /// Updates the permit of each task.
+    /// Updates the permit of each task: the time until which it may run, or zero if it must not
+    /// start. Both the lease and the single-writer rule are enforced through it.
     fn grant_permits(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+        // A volume is held while a process may exist, including one that is starting or stopping.
         let mut held: BTreeSet<String> = BTreeSet::new();
         for task in self.tasks().filter(|task| task.may_have_process()) {
             held.extend(volumes(task).map(str::to_owned));
@@ -493,6 +516,8 @@ impl Worker {
             } else {
                 NO_LEASE_NEEDED
             };
+            // This task is about to start. Reserve its volumes now, or a second waiting task would
+            // get a permit for them in the same pass.
             if !task.may_have_process() && task.is_waiting() && until_ms > now_ms {
                 held.extend(volumes(task).map(str::to_owned));
             }
@@ -503,7 +528,8 @@ impl Worker {
     }
 
     /// Whether a task must not start because of another process: an orphan, or a task that uses one
-    /// of the volumes in `held`. Nothing is known about the volumes and slots of orphans.
+    /// of the volumes in `held`. The volumes and slots of orphans are unknown, so any orphan blocks
+    /// every task that must run alone.
     fn is_in_use(&self, task: &Task, held: &BTreeSet<String>) -> bool {
         let (id, spec) = (task.assignment().task, &task.assignment().spec);
         if spec.is_single_writer() || spec.lease {
@@ -532,7 +558,7 @@ impl Worker {
                 task_types::Effect::Persist => effects.push(Effect::Persist),
                 task_types::Effect::Report(observation) => self.report(id, observation, effects),
                 task_types::Effect::Remove => {
-                    // Nobody would stop its process any more.
+                    // Forgetting a task that has a process would leave nobody to stop it.
                     assert!(!self.task(id).is_some_and(Task::may_have_process));
                     self.saved.tasks.remove(&id);
                     effects.push(Effect::Persist);
@@ -543,7 +569,8 @@ impl Worker {
         }
     }
 
-    /// Numbers and stores a report; sends it if the worker is registered.
+    /// Numbers and stores a report, and sends it if the worker is registered. It is saved before it
+    /// is sent, so that a crash cannot make the same number stand for two different reports.
     fn report(&mut self, task: TaskId, observation: Observation, effects: &mut Vec<Effect>) {
         let report = self.saved.reports.add(task, observation);
         effects.push(Effect::Persist);
@@ -575,11 +602,13 @@ fn volumes(task: &Task) -> impl Iterator<Item = &str> {
         .map(|mount| mount.volume.as_str())
 }
 
-/// Sorts effects into the order of execution and keeps one `Persist`.
+/// Sorts effects into the order of execution and keeps one `Persist`. Signals come before it, so
+/// that a full disk cannot keep a process alive. The sort is stable.
 fn in_order(mut effects: Vec<Effect>) -> Vec<Effect> {
     effects.sort_by_key(Effect::order);
     effects.dedup_by(|a, b| *a == Effect::Persist && *b == Effect::Persist);
-    // After a crash, the worker must know each process and each report that exists outside of it.
+    // Write-ahead rule: after a crash, the worker must know every process that it has started and
+    // every report that it has sent.
     let must_wait = |effect: &Effect| {
         matches!(
             effect,
