@@ -1,9 +1,9 @@
 //! The replicated state of a partition's group: applies committed commands, and appends the batches
 //! to the segment files.
 //!
-//! The records are not synced when they are appended: they are durable in the log of the group. Now
-//! and then everything is saved: first the segments, then the state. After a restart the group
-//! applies the log after that point again.
+//! Records are not synced when they are appended, because they are already durable in the group's
+//! Raft log. A periodic checkpoint saves the segments and then the state, and only then may the log
+//! be trimmed. After a restart the group replays the log from that checkpoint.
 
 use crate::command::{Command, Commits, Op, Outcome};
 use crate::local::{LocalPartition, SavedCompaction, State, lock};
@@ -36,11 +36,11 @@ use xxhash_rust::xxh3;
 /// Name of the directory with the segments and the saved state.
 pub(crate) const DIR: &str = "partition";
 
-/// With debug assertions, the whole state is checked after one entry in so many.
+/// With debug assertions, the whole state is checked at every multiple of this index.
 const CHECK_INTERVAL: u64 = 32;
 
-/// Records go to the disk in pieces of this size. If a save wrote all at once, the syncs of the log
-/// and the entries of all partitions would wait for that.
+/// Records are written back in pieces of this size. If a save wrote them all at once, log syncs and
+/// the entries of all partitions would stall behind it.
 const WRITE_BACK_BYTES: usize = 1 << 20;
 
 /// The state without the records, as it is saved and sent to other replicas.
@@ -51,7 +51,7 @@ pub(crate) struct Saved {
     pub(crate) index: u64,
     #[prost(uint64, tag = "2")]
     pub(crate) term: u64,
-    /// The configuration of the group there.
+    /// The configuration of the group at that entry.
     #[prost(message, required, tag = "3")]
     pub(crate) conf: ConfState,
     /// Digest of all commands and their results.
@@ -87,7 +87,7 @@ struct Unwritten {
     index: u64,
     /// Encoded.
     outcome: Bytes,
-    /// One or more.
+    /// One or more batches, concatenated.
     batch: Option<Vec<u8>>,
     /// Batches of the primary site.
     copied: VecDeque<Vec<u8>>,
@@ -119,8 +119,8 @@ pub(crate) struct Machine {
     saved: Index,
     /// Bytes of commands since the state was saved.
     unsaved_bytes: usize,
-    /// After a failed sync the next one can succeed without the records. So nothing is saved until
-    /// a snapshot has replaced them.
+    /// After a failed sync, the next one can succeed although the records are lost. So nothing is
+    /// saved until a snapshot has replaced them.
     has_failed_save: bool,
     /// The disk was full when this command was applied.
     unwritten: Option<Unwritten>,
@@ -170,12 +170,14 @@ impl Machine {
     /// Applies a command, and writes its batch. After [`Error::Full`] the same command must be
     /// applied again.
     fn run(&mut self, index: u64, data: &Bytes) -> Result<Bytes, Failure> {
-        // Its command has changed the state, so no other one may come first.
+        // A pending command has already changed the state, so no other may come before it.
         debug_assert!(
             self.unwritten
                 .as_ref()
                 .is_none_or(|unwritten| unwritten.index == index)
         );
+        // On a retry, only the write is repeated. Applying the command again would assign new
+        // offsets, or drop the batch as a duplicate of itself.
         let prepared = self
             .unwritten
             .take()
@@ -198,7 +200,8 @@ impl Machine {
                 debug_assert_eq!(log.end(), lock(&self.local.state).partition.end);
                 debug_assert!(unwritten.copied.is_empty());
                 unwritten.batch = None;
-                // While the log is locked: who reads records from it then knows the new end.
+                // Publish under the log's lock, so that whoever reads these records knows their
+                // end.
                 lock(&self.local.state).publish();
                 Ok(unwritten.outcome)
             }
@@ -209,6 +212,7 @@ impl Machine {
         }
     }
 
+    /// Applies a command to the state in memory, and returns what must still be written.
     fn prepare(&mut self, index: u64, data: &Bytes) -> Result<Unwritten, Failure> {
         let command = Command::decode(data.clone()).map_err(|error| error.to_string())?;
         let unknown = || stream::UnknownOperation.to_string();
@@ -222,6 +226,8 @@ impl Machine {
         } = &mut *state;
         let mut copied = VecDeque::new();
         let op = command.op.ok_or_else(unknown)?;
+        // The proposer's role may have changed while the command was in flight. Checking fences
+        // here, in log order, makes all replicas refuse the same commands.
         let is_late = command.fence.is_some_and(|fence| !partition.pass(fence));
         if let Some(Err(code)) = command.stamp.map(|stamp| groups.shares.pass(stamp)) {
             let outcome = Outcome::from(code).encode();
@@ -332,6 +338,7 @@ impl Machine {
         }
         let entry_hash = xxh3::xxh3_64(&entry.data);
         let result_hash = xxh3::xxh3_64(outcome.as_deref().unwrap_or_default());
+        // The hash chains commands and outcomes, so a replica that diverges once stays different.
         let hashed = [self.hash, entry_hash, result_hash].map(u64::to_le_bytes);
         let hash = xxh3::xxh3_64(hashed.as_flattened());
         if let Some(partition) = self.rewound.take() {
@@ -354,7 +361,7 @@ impl Machine {
             state.partition.check_invariants();
             state.offsets.check_invariants();
         }
-        // Empty entries count, too: they are in the log.
+        // Empty entries count too: they take space in the log until the next save.
         self.unsaved_bytes += entry.data.len() + 1;
         Ok(AppliedEntry {
             index: self.applied.0,
@@ -368,8 +375,8 @@ impl Machine {
         })
     }
 
-    /// Takes over a state that ends earlier. It is saved first: a start cuts the files in the same
-    /// way. After [`Failure::Full`] the same command must be applied again.
+    /// Switches to a state that ends earlier. It is saved first, so that after a crash the next
+    /// start truncates the files likewise. After [`Failure::Full`], apply the same command again.
     fn rewind(&mut self, mut saved: Saved) -> Result<(), Failure> {
         saved
             .partition
@@ -408,8 +415,8 @@ impl Machine {
         }
     }
 
-    /// Makes segments and state durable. Without space for that, the log of the group keeps its
-    /// entries, and it is tried again after the next batch.
+    /// Makes segments and state durable. If there is no space for that, the group's log keeps its
+    /// entries, and the save is retried after the next batch.
     fn save(&mut self) -> Result<(), Failure> {
         // The state would claim records that the files lack, or that a failed sync has lost.
         debug_assert!(self.unwritten.is_none() && !self.has_failed_save);
@@ -423,9 +430,11 @@ impl Machine {
         if std::mem::take(&mut lock(&self.local.rolling).is_due) {
             log.close_before(log.end())?;
         }
+        // Segments first: a saved state must never refer to records that a crash can lose.
         log.sync()?;
         files::save(&self.dir, &state).map_err(Failure::io("saving the state of a partition"))?;
         lock(&self.local.state).saved_compaction = state.compaction();
+        // Only now: the previous saved state may have needed these segments after a crash.
         log.remove_old_segments()?;
         self.saved_bytes = log.bytes();
         self.saved = self.applied.0;
@@ -470,22 +479,24 @@ impl Machine {
         }
     }
 
-    /// Puts a compacted segment into the log, if one waits. Only the state machine changes the
-    /// segments, so this never coincides with an installation or a second opening of the partition.
+    /// Swaps in a compacted segment, if one is ready. Only the state machine changes the segments,
+    /// so this cannot race with an installation or with reopening the partition.
     fn replace_segments(&mut self) -> Result<(), String> {
+        // A snapshot in progress could get a key's old record, and miss its tombstone.
         if self.local.is_frozen() || lock(&self.local.handover).is_none() {
             return Ok(());
         }
         let mut records = lock(&self.local.log);
         let generation = lock(&self.local.state).generation;
         let handover = lock(&self.local.handover).take();
+        // A segment compacted before a rewind or an installation belongs to replaced records.
         let handover = handover.filter(|handover| handover.generation == generation);
         let (Some(handover), Some(log)) = (handover, records.as_mut()) else {
             return Ok(());
         };
         match log.replace(handover.segment) {
             Ok(()) => {
-                self.unsaved_bytes += 1; // Its index.
+                self.unsaved_bytes += 1; // The new segment's index must be saved.
                 _ = handover.replaced.send(());
             }
             Err(error @ Error::Io { .. }) => {
@@ -501,6 +512,7 @@ impl Machine {
         debug_assert!(self.saved <= self.applied.0);
         Applied {
             position: self.applied,
+            // The Raft log keeps everything after this index: it is the only durable copy.
             durable: Some(self.saved),
             saved_bytes: self.saved_bytes,
             state_hash: self.hash,
@@ -508,7 +520,7 @@ impl Machine {
         }
     }
 
-    /// Takes over a state with its records.
+    /// Replaces the state and its records. The new generation invalidates work on the old ones.
     fn set(&mut self, saved: Saved, log: StreamLog) {
         debug_assert_eq!(log.end(), saved.partition.end);
         self.applied = (Index(saved.index), Term(saved.term));
@@ -571,7 +583,9 @@ impl StateMachine for Machine {
                     "{dir} has the records of group {other}: move it back there"
                 )));
             }
+            // Anything past the saved end may be torn. It is cut off, and replay appends it again.
             Some(saved) => saved.partition.local_start()..saved.partition.end,
+            // Never saved, which is harmless only if the Raft log can still rebuild everything.
             None if is_log_whole => 0..0,
             None => {
                 let dir = self.dir.display();
@@ -601,6 +615,7 @@ impl StateMachine for Machine {
                 Err(Failure::Broken(reason)) => return Err(reason),
                 Err(Failure::Full(reason)) => {
                     rest = std::iter::once(again).chain(entries).collect();
+                    // Report progress first. The retry reports the shortage if it lasts.
                     shortage = applied.is_empty().then_some(reason);
                     break;
                 }
@@ -634,7 +649,8 @@ impl StateMachine for Machine {
     }
 
     fn freeze(&mut self) -> Result<Applied<Self>, String> {
-        // A command whose batch is not written yet has already changed the state.
+        // A command with an unwritten batch has already changed the state, which then matches
+        // neither the applied index nor the records.
         let state = self.unwritten.is_none().then(|| self.state());
         let view = Frozen {
             cluster: self.cluster,
@@ -705,7 +721,7 @@ impl From<&str> for Failure {
     }
 }
 
-/// The batch of a command that has got an offset.
+/// The batch to write for a command that was assigned an offset.
 pub(crate) fn batch_of(command: partition::Command) -> Vec<u8> {
     match command.op {
         Some(partition::Op::Append(append)) => append.batch.to_vec(),

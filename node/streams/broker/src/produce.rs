@@ -1,8 +1,11 @@
 //! Checks batches against the settings of their topic and the space on the disks, and proposes
 //! them.
 //!
-//! An entry of the log costs far more than a short batch. So the batches that arrive for a
-//! partition together, or while earlier ones are replicated, become one entry: a `bundle`.
+//! A log entry costs far more than a small batch. So the batches that arrive for a partition
+//! together, or while earlier ones are being replicated, become one entry: a `bundle`.
+//!
+//! Checks that depend on this node's clock, disks or view of the settings happen here, before the
+//! log. Sequence numbers and offsets are decided when the entry is applied.
 
 use crate::local::lock;
 use crate::shared::{Led, Shared, find_group, settings_of};
@@ -27,11 +30,11 @@ use stream_log::batch;
 use stream_log::validation::ValidBatch;
 use tokio::sync::{Notify, oneshot};
 
-/// Most bytes of a bundle with several batches.
+/// Maximum size of a bundle with several batches, bytes.
 const BUNDLE_BYTES_MAX: u64 = 64 << 10;
-/// A batch of this length is worth an entry, and waits for no others.
+/// A batch of this size is worth an entry of its own, so it does not wait for others.
 const LONG_BATCH_BYTES: usize = 8 << 10;
-/// Longest wait for earlier bundles. Their partitions may have no majority.
+/// Longest wait for earlier bundles. One partition without a quorum must not stall all others.
 const WAIT_MAX: Duration = Duration::from_millis(2);
 
 /// The encoded outcomes of a bundle.
@@ -39,14 +42,15 @@ type Proposed = BoxFuture<'static, Result<Bytes, ErrorCode>>;
 
 pub(crate) struct Appender {
     shared: Arc<Shared>,
-    /// Bundles are proposed while this is locked, so that none overtakes another.
+    /// Bundles are proposed while this is locked, so that none overtakes another. Reordered batches
+    /// would break the sequence numbers of their producer.
     open: Mutex<BTreeMap<GroupId, OpenBundle>>,
     opened: Notify,
 }
 
 /// Batches that are not proposed yet.
 struct OpenBundle {
-    /// Of the topic. Reading them costs more than a short batch, too.
+    /// The topic's settings, read once per bundle: reading them costs more than a small batch.
     settings: Settings,
     batches: Vec<Bytes>,
     bytes: u64,
@@ -56,7 +60,8 @@ struct OpenBundle {
 
 /// A batch in a bundle.
 struct Added {
-    /// The outcomes of the bundle; none if the previous added batch of its call is in the same one.
+    /// The outcomes of the bundle; `None` if the previous batch of the same call is in that bundle
+    /// and already carries them.
     outcomes: Option<future::Shared<Proposed>>,
     position: usize,
     append_time_ms: Option<i64>,
@@ -75,8 +80,8 @@ impl Appender {
         appender
     }
 
-    /// The order of the calls is the order in the partition. The result completes when each batch
-    /// is refused, or durable on a majority.
+    /// Appends batches in the order of the calls. The result completes when each batch is either
+    /// refused or durable on a quorum.
     pub(crate) fn append(
         &self,
         place: &TopicPartition,
@@ -84,6 +89,7 @@ impl Appender {
         batches: Vec<ValidBatch>,
     ) -> Result<impl Future<Output = ProduceResults> + use<>, ErrorCode> {
         let led = find_writable(&self.shared, place, id)?;
+        // Added outside the future, so that the order does not depend on when it is polled.
         let batches = self.add_all(&place.topic, led.group, batches);
         let (metrics, topic) = (self.shared.metrics.clone(), place.topic.clone());
         Ok(async move {
@@ -124,7 +130,7 @@ impl Appender {
         batches: Vec<ValidBatch>,
     ) -> Vec<Result<Added, ErrorCode>> {
         let (shared, now_ms) = (&*self.shared, self.shared.wall_ms());
-        // A bundle goes into one segment.
+        // A bundle is written to one segment, so it must not be larger than one.
         let bytes_max = BUNDLE_BYTES_MAX.min(shared.knobs.stream_segment_bytes);
         let (mut open, mut is_first) = (lock(&self.open), true);
         let add = |valid: ValidBatch| -> Result<Added, ErrorCode> {
@@ -146,6 +152,7 @@ impl Appender {
             let position = bundle.add(valid.bytes, append_time_ms);
             let outcomes = (is_first || position == 0).then(|| bundle.outcomes.clone());
             is_first = false;
+            // Propose the whole bundle, so that this batch does not overtake the small ones in it.
             if bytes >= LONG_BATCH_BYTES
                 && let Some(bundle) = open.remove(&group)
             {
@@ -162,12 +169,14 @@ impl Appender {
         batches.into_iter().map(add).collect()
     }
 
+    /// Proposes the open bundles, then waits briefly for them while the next ones fill. An idle
+    /// broker thus adds no delay, and a busy one gets larger entries.
     async fn run(self: Arc<Self>) {
         loop {
             self.opened.notified().await;
             let outcomes = self.propose_all();
             if !outcomes.is_empty() {
-                // Their requesters handle the results.
+                // Only the wait matters here; the requesters handle the results.
                 drop(
                     self.shared
                         .clock
@@ -234,16 +243,20 @@ impl OpenBundle {
     }
 }
 
+/// The partition, if this broker leads it and may accept records now.
 fn find_writable(shared: &Shared, place: &TopicPartition, id: TopicId) -> Result<Led, ErrorCode> {
     if shared.is_full.load(Ordering::Relaxed) {
         return Err(ErrorCode::KafkaStorageError);
     }
+    // Without its lease this broker may have been removed and not know it. The error makes the
+    // client refresh its metadata and look for the leader.
     if !shared.lease.is_valid(shared.clock.now()) {
         return Err(ErrorCode::NotLeaderOrFollower);
     }
     let view = shared.control.view();
     let streams = view.streams();
     shared.check_writable()?;
+    // The topic may have been deleted and created again under the same name.
     if id != TopicId::NONE
         && streams
             .topics
@@ -263,15 +276,17 @@ fn find_writable(shared: &Shared, place: &TopicPartition, id: TopicId) -> Result
     Ok(led)
 }
 
-/// Returns the time that replaces those of the records, if any.
+/// Checks a batch against the topic's settings. Returns the append time if that replaces the
+/// timestamps of the records.
 fn check(batch: &ValidBatch, settings: &Settings, now_ms: i64) -> Result<Option<i64>, ErrorCode> {
     if batch.bytes.len() > settings.message_bytes_max {
         return Err(ErrorCode::MessageTooLarge);
     }
+    // Compaction keeps the last record of each key, so it cannot handle a record without one.
     if settings.is_compacted && !batch.has_keys {
         return Err(ErrorCode::InvalidRecord);
     }
-    // Records without a time would look as old as 1970, and retention would remove them at once.
+    // Records without a timestamp would date from 1970, and retention would remove them at once.
     let Some(times) = batch.times.as_ref().filter(|_| !settings.has_append_time) else {
         return Ok(Some(now_ms));
     };

@@ -1,7 +1,11 @@
-//! The replicated state of one partition, besides its records.
+//! The replicated state of one partition, apart from its records.
 //!
-//! The log of commands holds only committed entries when it gets here, so the end of the partition
-//! is its high watermark.
+//! Only committed entries get here, so the end of the partition is its high watermark, and
+//! consumers never see a record that a new leader could take back.
+//!
+//! Idempotent producers follow Kafka's KIP-98, and leader epochs KIP-101 and KIP-320. Duplicates
+//! are detected when an entry is applied and not when it is proposed, so every replica has the same
+//! sequence numbers and a retry is recognized after a change of leader too.
 
 use crate::arrivals::Arrivals;
 use crate::compaction::Compaction;
@@ -14,12 +18,13 @@ use crate::{ErrorCode, UnknownOperation};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// Batches of each producer that are remembered, to answer repeated requests. Clients have at most
-/// five requests in flight.
+/// Batches that are remembered for each producer, so that a retry gets its original offset. An
+/// idempotent Kafka producer has at most five requests in flight.
 const BATCHES_MAX: usize = 5;
-/// Producers that a partition remembers. Then it forgets the tenth of them that was silent longest.
+/// Maximum number of producers that a partition remembers. At the limit it evicts the tenth that
+/// has been idle longest.
 const PRODUCERS_MAX: usize = 5_000;
-/// Leader epochs that a partition remembers. Then the oldest ones are merged.
+/// Maximum number of leader epochs that a partition remembers. Beyond it the oldest are merged.
 const EPOCHS_MAX: usize = 500;
 
 /// Payload of a log entry.
@@ -76,14 +81,14 @@ pub struct Lead {
     pub term: u64,
 }
 
-/// Gives up all records before an offset.
+/// Deletes all records before an offset.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct AdvanceStart {
     #[prost(int64, tag = "1")]
     pub offset: i64,
 }
 
-/// What a batch says about its records and its producer.
+/// The fields of a batch header that the state depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchInfo {
     pub records: i32,
@@ -102,7 +107,8 @@ pub enum Outcome {
         base_offset: i64,
         leader_epoch: i32,
     },
-    /// The batch was appended earlier. The offset is unknown if that was long ago.
+    /// The batch was appended earlier. The offset is unknown if the batch is no longer among the
+    /// producer's remembered ones.
     Duplicate {
         base_offset: Option<i64>,
     },
@@ -195,7 +201,8 @@ pub struct ProducedBatch {
 }
 
 impl Partition {
-    /// Applies a command. `read` returns what an appended batch says about itself.
+    /// Applies a command. `read` parses the header of an appended batch, and returns `None` if it
+    /// is malformed.
     pub fn apply(
         &mut self,
         command: &Command,
@@ -224,6 +231,7 @@ impl Partition {
                 if let Some(decision) = end.decision {
                     self.note_commit(end.serial.coordinator, decision);
                 }
+                // A commit or abort marker is a record of its own, and takes an offset.
                 if self.transactions.end(*end, self.end) {
                     self.take_offsets(1)
                 } else {
@@ -235,7 +243,7 @@ impl Partition {
         debug_assert!(before.0 <= after.0 && before.1 <= after.1 && before.2 <= after.2);
         debug_assert!(self.start <= self.end);
         debug_assert!(self.local_start() <= self.remote.end(self.start));
-        // Readers of committed records may have seen everything before it.
+        // A `read_committed` consumer may have seen everything before the stable offset.
         debug_assert!(stable <= Some(self.stable()), "the stable offset went back");
         if let Outcome::Appended {
             base_offset,
@@ -252,7 +260,7 @@ impl Partition {
         Ok(outcome)
     }
 
-    /// Panics if the state contradicts itself. Reads all of it.
+    /// Panics if the state contradicts itself. This reads the whole state, so callers sample it.
     pub fn check_invariants(&self) {
         assert!(0 <= self.start && self.start <= self.stable() && self.stable() <= self.end);
         assert!(self.restored_end <= self.end);
@@ -261,7 +269,7 @@ impl Partition {
             self.compaction.end <= self.stable(),
             "an open transaction is compacted"
         );
-        // Both columns are searched by halving.
+        // Lookups use binary search by epoch and by offset, so both must be sorted.
         assert!(
             self.epochs
                 .is_sorted_by(|a, b| a.epoch <= b.epoch && a.offset < b.offset)
@@ -289,8 +297,9 @@ impl Partition {
         self.remote.is_garbage(id, self.start, self.leader_epoch)
     }
 
-    /// Such records cannot be remote: replicas differ in them, and in the aborted transactions that
-    /// they know.
+    /// Whether some retained records are compacted. They cannot go to remote storage, because
+    /// replicas differ in which of them they still have, and in the aborted transactions that they
+    /// know.
     pub fn has_compacted_records(&self) -> bool {
         self.compaction.end > self.start
     }
@@ -301,8 +310,9 @@ impl Partition {
         first.map_or(self.end, |first| first.max(self.start))
     }
 
-    /// The end of the records of the greatest epoch up to `epoch`, and that epoch. `None` if the
-    /// epoch is newer than all that this replica knows.
+    /// The greatest epoch up to `epoch`, and the offset at which its records end. Consumers use
+    /// this to detect truncation (`OffsetForLeaderEpoch`). `None` if the epoch is newer than all
+    /// that this replica knows.
     pub fn end_of_epoch(&self, epoch: i32) -> Option<(i32, i64)> {
         if epoch > self.leader_epoch {
             return None;
@@ -344,6 +354,9 @@ impl Partition {
         if batch.producer_id >= 0 {
             match self.check_sequence(batch) {
                 Ok(()) => self.remember(batch, base_offset, time_ms),
+                // The producer is in the middle of its sequence, for example because the topic was
+                // recreated. Accept it, but only from its oldest waiting batch: a retriable error
+                // makes the client resend in order (see `UnknownProducers`).
                 Err(Outcome::Refused(ErrorCode::UnknownProducerId)) if self.may_continue(batch) => {
                     if !self.unknown_producers.admit(batch) {
                         return Outcome::Refused(ErrorCode::NotEnoughReplicas);
@@ -352,6 +365,8 @@ impl Partition {
                     let producer = self.producers.entry(batch.producer_id);
                     producer.and_modify(|producer| producer.is_continued = true);
                 }
+                // This producer's early batches never reached this partition, so an old sequence
+                // number does not prove a duplicate. Reporting one could acknowledge a lost write.
                 Err(Outcome::Duplicate { base_offset: None })
                     if self.producers[&batch.producer_id].is_continued =>
                 {
@@ -361,7 +376,7 @@ impl Partition {
             }
         }
         self.transactions.on_append(batch.producer_id, base_offset);
-        // The producer may repeat the batch at once, and must learn its offset.
+        // The producer may retry the batch at once, and must then get its original offset.
         debug_assert!(
             batch.producer_id < 0
                 || matches!(
@@ -371,13 +386,14 @@ impl Partition {
                     })
                 )
         );
-        // Readers of committed records must not see it before its marker.
+        // A `read_committed` consumer must not see the batch before its commit marker.
         debug_assert!(!batch.is_transactional || self.transactions.first_open().is_some());
         self.take_offsets(batch.records)
     }
 
-    /// Whether an unknown producer may begin with any sequence number. Not if producers may have
-    /// been forgotten: the batch could be here already. Transactions abort and get a new epoch.
+    /// Whether an unknown producer may begin with any sequence number. It may not if producers
+    /// could have been evicted, because the batch could be here already. Nor may a transactional
+    /// producer, which can abort and get a new epoch.
     fn may_continue(&self, batch: BatchInfo) -> bool {
         let knows_all = self.producers.len() < PRODUCERS_MAX - PRODUCERS_MAX / 10;
         !batch.is_transactional && (knows_all || self.producers.contains_key(&batch.producer_id))
@@ -392,9 +408,10 @@ impl Partition {
         }
     }
 
-    /// Checks that the batch is the next one of its producer. A producer that is not known begins
-    /// with 0. If it continues, the partition has forgotten it, or an earlier batch was refused:
-    /// that one must not look like a repeated one later. See [`UnknownProducers`].
+    /// Checks that the batch is the next one of its producer. An unknown producer must begin at 0.
+    /// If it does not, either the partition has evicted it or an earlier batch was refused.
+    /// Accepting the later batch would make the retry of the refused one look like a duplicate, and
+    /// lose it. See [`UnknownProducers`].
     fn check_sequence(&self, batch: BatchInfo) -> Result<(), Outcome> {
         let refused = |code| Err(Outcome::Refused(code));
         let Some(producer) = self.producers.get(&batch.producer_id) else {
@@ -403,8 +420,8 @@ impl Partition {
                 _ => refused(ErrorCode::UnknownProducerId),
             };
         };
-        // A restore may have lost batches that a running producer knows as written. Until its first
-        // batch after that, a gap says as little as that of an unknown producer.
+        // A restore may have lost batches that a running producer saw acknowledged. Until its first
+        // batch after the restore, a gap is expected, so treat the producer as unknown.
         let newest = producer.batches.last();
         let gap = if newest.is_some_and(|batch| batch.base_offset < self.restored_end) {
             ErrorCode::UnknownProducerId
@@ -412,6 +429,7 @@ impl Partition {
             ErrorCode::OutOfOrderSequenceNumber
         };
         let epoch = i32::from(batch.producer_epoch);
+        // A newer epoch has fenced this producer. Each new epoch starts again at sequence 0.
         if epoch < producer.epoch {
             return refused(ErrorCode::InvalidProducerEpoch);
         }
@@ -428,6 +446,8 @@ impl Partition {
         if batch.first_sequence == plus(last, 1) {
             return Ok(());
         }
+        // Not the next batch: either a retry of one that was written, or a batch after a gap.
+        // Writing the first would duplicate records, and writing the second would reorder them.
         let last_sequence = plus(batch.first_sequence, batch.records - 1);
         let same = producer.batches.iter().find(|stored| {
             (stored.first_sequence, stored.last_sequence) == (batch.first_sequence, last_sequence)
@@ -437,7 +457,8 @@ impl Partition {
                 base_offset: Some(same.base_offset),
             });
         }
-        // Numbers continue at 0 after the greatest one, so compare their distance.
+        // Sequence numbers wrap around, so compare them by distance (serial number arithmetic, as
+        // in RFC 1982).
         let is_older = plus(last, -last_sequence) < i32::MAX / 2;
         if is_older {
             Err(Outcome::Duplicate { base_offset: None })
@@ -446,6 +467,7 @@ impl Partition {
         }
     }
 
+    /// Records an accepted batch of an idempotent producer.
     pub(crate) fn remember(&mut self, batch: BatchInfo, base_offset: i64, time_ms: i64) {
         if !self.producers.contains_key(&batch.producer_id) {
             self.forget_producers();
@@ -468,6 +490,8 @@ impl Partition {
         });
     }
 
+    /// Makes room for a new producer. Those with an open transaction stay. Idle time comes from the
+    /// entries' timestamps and ties go by id, so every replica evicts the same producers.
     fn forget_producers(&mut self) {
         if self.producers.len() < PRODUCERS_MAX {
             return;
@@ -485,6 +509,7 @@ impl Partition {
     }
 
     pub(crate) fn lead(&mut self, lead: &Lead) -> Outcome {
+        // A delayed command of a former leader must not take the partition back.
         if lead.epoch <= self.leader_epoch {
             return Outcome::Refused(ErrorCode::FencedLeaderEpoch);
         }
@@ -494,23 +519,25 @@ impl Partition {
         Outcome::Done
     }
 
-    /// The next records have this epoch.
+    /// Records that the next records belong to `epoch`.
     pub(crate) fn begin_epoch(&mut self, epoch: i32) {
         debug_assert!(self.epochs.last().is_none_or(|last| last.epoch <= epoch));
-        // An epoch without records needs no place.
+        // An epoch without records needs no entry, and would break the strict order of offsets.
         self.epochs.pop_if(|start| start.offset == self.end);
         self.epochs.push(EpochStart {
             epoch,
             offset: self.end,
         });
         if self.epochs.len() > EPOCHS_MAX {
-            // Its records now count as the epoch before. No client takes that for a loss.
+            // Merge it into the epoch before. That one then seems to end later, never earlier, so
+            // no consumer concludes that the log was truncated.
             self.epochs.remove(1);
         }
     }
 
     pub(crate) fn advance_start(&mut self, offset: i64) -> Outcome {
         self.start = self.start.max(offset.min(self.end));
+        // Keep the epoch that contains the new start, even if it began before it.
         let gone = self
             .epochs
             .partition_point(|start| start.offset <= self.start)
@@ -538,7 +565,8 @@ impl Partition {
         if !self.remote.segments().is_empty() {
             return Outcome::Refused(ErrorCode::PolicyViolation);
         }
-        // A record of an open transaction must not supersede another one.
+        // Stop at the stable offset. A record of an open transaction must not supersede an older
+        // value of its key, because the transaction may still abort.
         let end = self.compaction.end.max(wanted.end.min(self.stable()));
         let before = self.compaction.tombstones_end;
         self.compaction = Compaction {
@@ -546,13 +574,14 @@ impl Partition {
             tombstones_end: before.max(wanted.tombstones_end.min(end)),
         };
         debug_assert!(self.compaction.end <= self.stable());
-        // A tombstone must outlive the older records of its key.
+        // A tombstone must outlive the older records of its key, or the deleted key would come
+        // back.
         debug_assert!(self.compaction.tombstones_end <= self.compaction.end);
         Outcome::Done
     }
 }
 
-/// Adds to a sequence number. After the greatest number follows 0.
+/// Adds to a sequence number, which wraps from `i32::MAX` to 0 as in Kafka.
 fn plus(sequence: i32, count: i32) -> i32 {
     let sum = i64::from(sequence) + i64::from(count);
     i32::try_from(sum.rem_euclid(1 << 31)).expect("the remainder is below 2^31")
