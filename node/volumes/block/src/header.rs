@@ -1,4 +1,9 @@
 //! The state machine that decides which commands take effect. It uses no clock.
+//!
+//! A file system is corrupted by a second writer, or by writes that are repeated or reordered. So
+//! each writer attaches under a new epoch, which acts as a fencing token, and numbers its batches.
+//! Both are checked in log order, so a writer that was replaced cannot change a block, however late
+//! its commands arrive.
 
 use crate::command::{Attach, Attachment, Command, Write};
 use crate::protocol::{Read, ReadError};
@@ -30,14 +35,14 @@ pub struct Header {
     pub lease_ms: u32,
 }
 
-/// What became of a command. Only `Applied` changes anything.
+/// The result of a command. Only `Applied` changes anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum Verdict {
     /// It is malformed, or reaches beyond the end of the volume.
     Invalid = 0,
     Applied = 1,
-    /// It has taken effect before.
+    /// It has already taken effect: this is a retry.
     Duplicate = 2,
     /// A batch or an epoch does not follow the current one.
     OutOfOrder = 3,
@@ -62,6 +67,7 @@ impl Header {
         match command {
             Command::Attach(attach) => self.attach(attach),
             Command::Write(write) => self.write(write),
+            // A retry of a `Detach` that succeeded. The next arm would report it as fenced.
             Command::Detach(writer) if *writer == self.attachment && !self.is_attached => {
                 Verdict::Duplicate
             }
@@ -70,9 +76,11 @@ impl Header {
             {
                 Verdict::Fenced
             }
+            // Nothing to store: each replica's `LeaseTimer` notes the renewal on its own clock.
             Command::Renew(_) => Verdict::Applied,
             Command::Detach(_) => {
                 self.is_attached = false;
+                // The writer has given up its lease, so its successor need not wait for it.
                 self.lease_ms = 0;
                 Verdict::Applied
             }
@@ -81,6 +89,7 @@ impl Header {
                 Verdict::Applied
             }
             Command::Grow(blocks) if *blocks > VOLUME_BLOCKS_MAX => Verdict::Invalid,
+            // The size is absolute and never shrinks, so a late or repeated `Grow` is harmless.
             Command::Grow(blocks) if *blocks <= self.size_blocks => Verdict::Duplicate,
             Command::Grow(blocks) => {
                 self.size_blocks = *blocks;
@@ -98,17 +107,20 @@ impl Header {
         outcome.encode_to_vec().into()
     }
 
-    /// Whether an exact image with this header may answer `read`.
+    /// Whether a replica with this header and an exact image may serve `read`.
     ///
-    /// A read names a batch and not a log index. Renewals advance the index too, so after a forced
-    /// promotion a replica would reach any index without having the writes.
+    /// A read specifies a batch and not a log index. Renewals advance the index too, so after a
+    /// forced promotion a replica would reach any index without having the writes.
     pub fn check_read(&self, read: &Read) -> Result<(), ReadError> {
+        // This replica has not applied the reader's `Attach` yet. It is behind, and must not tell a
+        // valid writer that it was fenced.
         if self.attachment.epoch < read.attachment.epoch {
             return Err(ReadError::Behind);
         }
         if !self.is_writer(read.attachment) {
             return Err(ReadError::Fenced);
         }
+        // The writer must see its own committed writes, whichever replica serves the read.
         if self.sequence < read.sequence || self.size_blocks < read.range().end {
             return Err(ReadError::Behind);
         }
@@ -124,12 +136,16 @@ impl Header {
     }
 
     fn attach(&mut self, attach: &Attach) -> Verdict {
+        // The managers have chosen another writer since. The old one must not attach again.
         if attach.generation < self.generation {
             return Verdict::Fenced;
         }
+        // The response was lost and the writer retries. Its sequence must not be reset.
         if self.is_writer(attach.attachment) {
             return Verdict::Duplicate;
         }
+        // A compare-and-swap on the epoch: the delayed request of a dead device cannot fence its
+        // successor, and of two devices that ask for the same epoch only one wins.
         if attach.attachment.epoch != self.attachment.epoch + 1 {
             return Verdict::OutOfOrder;
         }
@@ -137,6 +153,7 @@ impl Header {
         self.attachment = attach.attachment;
         self.is_attached = true;
         self.sequence = 0;
+        // Keep the maximum: an earlier writer with a longer lease may still be running.
         self.lease_ms = self.lease_ms.max(attach.lease_ms);
         Verdict::Applied
     }
@@ -153,6 +170,7 @@ impl Header {
             return Verdict::OutOfOrder;
         }
         let size_blocks = self.size_blocks;
+        // Check all changes before accepting any, so that a batch is applied whole or not at all.
         if !(write.changes.iter()).all(|change| change.is_valid(size_blocks)) {
             return Verdict::Invalid;
         }

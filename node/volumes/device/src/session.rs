@@ -1,4 +1,7 @@
 //! The state of one epoch, which the callers and the tasks of a device share, and its requests.
+//!
+//! A session never attaches again. Once it is fenced, another writer may have changed the volume,
+//! and the file system's cache no longer matches it. So it ends for good, and all I/O fails.
 
 use crate::buffer::Buffer;
 use crate::link::Link;
@@ -20,7 +23,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 /// An I/O error can shut down a file system, and a repair or a replay of the log may be about to
-/// rewrite the block. So a read fails only after this many verdicts in a row, which take about 4 s.
+/// rewrite the block. So a read fails only after this many corrupt responses in a row, which take
+/// about 4 s.
 const CORRUPT_READS_MAX: u32 = 30;
 
 pub(crate) fn backoff() -> Backoff {
@@ -52,7 +56,7 @@ impl Session {
         let mut rng = env.rngs.stream(&name);
         let link = Link::start(env, config);
         let mut attach = Attach {
-            // A refusal reveals the current epoch.
+            // A guess: if it is wrong, the refusal reveals the current epoch.
             attachment: Attachment {
                 epoch: 1,
                 nonce: rng.next_u64(),
@@ -64,15 +68,19 @@ impl Session {
         let header = loop {
             let reply = link.call(Command::Attach(attach).into()).await;
             if let Some(outcome) = outcome_of(group, reply) {
+                // Judge by the header and not the verdict: an earlier attempt may have succeeded
+                // although its response was lost.
                 if outcome.header.is_writer(attach.attachment) {
                     break outcome.header;
                 }
+                // Only a newer generation is final. A wrong epoch is retried with the next one.
                 if outcome.verdict() == Verdict::Fenced {
                     return Err(Error::Fenced);
                 }
                 attach.attachment.epoch = outcome.header.attachment.epoch + 1;
                 pauses.reset();
             }
+            // Without a response the same request is repeated, which is idempotent.
             clock.sleep(pauses.next(&mut rng)).await;
         };
         tracing::debug!(%group, ?header, "attached the volume");
@@ -84,6 +92,8 @@ impl Session {
             buffer: Mutex::new(Buffer::new(config.limits)),
             buffer_changed: Notify::new(),
             commits: watch::Sender::new(()),
+            // Attaching fences the old writer's I/O, but it may still serve from its cache. Tasks
+            // may run here only once its lease has expired (see `lease`).
             lease: watch::Sender::new(Lease::Expired),
             size_bytes: AtomicU64::new(header.size_bytes()),
             is_formatted: AtomicBool::new(header.is_formatted),
@@ -104,7 +114,7 @@ impl Session {
         self.lease.subscribe()
     }
 
-    /// Does nothing once the session has ended.
+    /// Updates the lease. `Ended` is final, so a late renewal cannot revive a fenced session.
     pub(crate) fn set_lease(&self, new: Lease) {
         let has_changed = self.lease.send_if_modified(|lease| {
             !matches!(lease, Lease::Ended(_)) && std::mem::replace(lease, new) != new
@@ -130,6 +140,7 @@ impl Session {
 
     /// Tries `attempt` now and after each commit, until it returns true.
     pub(crate) async fn wait_for(&self, attempt: impl Fn(&mut Buffer) -> bool) {
+        // Subscribe before the first attempt, so that a commit in between is not missed.
         let mut commits = self.commits.subscribe();
         loop {
             let is_done = attempt(&mut lock(&self.buffer));
@@ -144,11 +155,13 @@ impl Session {
         pauses.next(&mut *lock(&self.rng))
     }
 
-    /// Queues `command` immediately. Returns its verdict, or none if the outcome is unknown.
+    /// Queues `command` immediately. Returns its verdict, or `None` if the outcome is unknown.
     pub(crate) fn propose(
         &self,
         command: &Command,
     ) -> impl Future<Output = Option<Verdict>> + Send + use<'_> {
+        // Read before sending. Responses can arrive out of order, so a header may be compared only
+        // with what was known to be committed before its command left.
         let committed = lock(&self.buffer).committed();
         let reply = self.link.call(command.clone().into());
         async move {
@@ -158,7 +171,8 @@ impl Session {
         }
     }
 
-    /// Proposes `command` until it is committed.
+    /// Proposes `command` until it is committed. Retrying after an unknown outcome is safe, because
+    /// the header makes commands idempotent.
     pub(crate) async fn execute(&self, command: Command) -> Result<(), Error> {
         let mut pauses = backoff();
         loop {
@@ -189,7 +203,8 @@ impl Session {
                 }
                 Ok(_) | Err(ReadError::Corrupt) => {
                     corrupt_reads += 1;
-                    // The caller reads the blocks of a larger range one by one.
+                    // Fail a larger range at once. The caller then reads it block by block, because
+                    // each replica may lack a different one.
                     if read.blocks > 1 || corrupt_reads == CORRUPT_READS_MAX {
                         return Err(Error::Corrupt);
                     }
@@ -198,6 +213,7 @@ impl Session {
                     self.end(Error::Fenced);
                     return Err(Error::Fenced);
                 }
+                // Wait instead of failing: the file system sees a slow disk and not an error.
                 Err(error @ (ReadError::Behind | ReadError::Unavailable)) => {
                     tracing::debug!(group = %self.group, ?read, ?error, "retrying a read");
                     corrupt_reads = 0;
@@ -207,16 +223,19 @@ impl Session {
         }
     }
 
-    /// Learns from the header after a command, which was sent when the batch `committed` was known
-    /// to be committed. Thus each response acknowledges all earlier batches.
+    /// Updates the session from the header in a response. `committed` is the last batch that was
+    /// known to be committed when the command was sent. The header has the last applied batch, so
+    /// every response acknowledges all earlier ones, like a cumulative TCP acknowledgement.
     fn observe(&self, header: &Header, committed: u64) {
         if !header.is_writer(self.attachment) {
             return self.end(Error::Fenced);
         }
         if header.sequence < committed {
-            // The file system's cache no longer matches the volume, and would corrupt it.
+            // The volume has lost committed writes, as after a forced promotion. The file system's
+            // cache no longer matches it, and further writes would corrupt it.
             return self.end(Error::WritesLost);
         }
+        // Both only move forward, so a reordered response cannot undo a newer one.
         self.size_bytes
             .fetch_max(header.size_bytes(), Ordering::SeqCst);
         self.is_formatted
