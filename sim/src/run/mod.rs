@@ -1,4 +1,8 @@
-//! One run: a cluster, its clients, faults and checks. Everything follows from scenario and seed.
+//! One run: a cluster, its clients, faults and checks.
+//!
+//! Everything follows from the scenario and the seed, so a failure can be replayed exactly. That
+//! makes order significant: starting a task earlier, or sending one more request, changes what
+//! every seed does.
 
 pub mod branch;
 pub(crate) mod ending;
@@ -37,7 +41,7 @@ const SUPERVISE_INTERVAL: Duration = Duration::from_millis(250);
 /// Attempts to propose the shared limits.
 const LIMITS_TRIES: u32 = 40;
 
-/// Recorder of the run of this process; a process does only one.
+/// The recorder of this process's only run. It is a static so that the trace survives a panic.
 static RECORDER: Mutex<Option<Recorder>> = Mutex::new(None);
 
 /// Copies what was recorded before a panic into the report.
@@ -51,21 +55,25 @@ pub fn conclude_after_panic(report: &mut Report) {
     }
 }
 
-/// Runs `plan` in this process, which must not have run anything before.
+/// Runs `plan` in this process, which must not have run anything before: process-wide counters left
+/// by an earlier run would change this one.
 pub fn run(plan: Plan, keep: Option<Level>) -> Report {
     run_monitored(plan, keep, None)
 }
 
-/// The same as [`run`], with a monitor that reads the nodes' metrics. Its requests make it another
-/// run than the one without.
+/// The same as [`run`], with a monitor that reads the nodes' metrics. Its requests change the
+/// schedule, so the same seed gives a different run than without it.
 pub fn run_monitored(plan: Plan, keep: Option<Level>, monitor: Option<Monitor>) -> Report {
     let seed = plan.seed;
     let polls = crate::oracle::polls::count();
     crate::run::branch::schedule(&plan.branches);
+    // From here on, the file operations of nodes go to the simulated disks.
     let guard = simdisk::World::install(seed);
     let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
+    // madsim forbids threads by default. The simulated disk schedules them deterministically.
     runtime.set_allow_system_thread(true);
-    // Only a hang of the simulator itself reaches this.
+    // A backstop for a hang of the simulator itself. A cluster that does not recover fails its own
+    // check long before this.
     runtime.set_time_limit(if plan.scenario.workload.proxy_alone {
         crate::traffic::alone::DURATION_MAX
     } else {
@@ -76,7 +84,9 @@ pub fn run_monitored(plan: Plan, keep: Option<Level>, monitor: Option<Monitor>) 
         *watched = Some(recorder.clone());
     }
     let mut report = runtime.block_on(simulate(plan, recorder.clone(), monitor));
+    // Drop the tasks while the simulated disks still exist: their destructors may use files.
     drop(runtime);
+    // A write to the real disk would survive simulated power cuts, and hide durability bugs.
     let escapes = simdisk::escapes();
     if !escapes.is_empty() {
         report.failures.push(failure!(
@@ -97,6 +107,7 @@ fn virtual_now() -> Duration {
 
 /// The run, inside the simulation.
 async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> Report {
+    // Simulated threads run only when this task schedules them.
     madsim::task::spawn(simdisk::pump());
     let net_recorder = recorder.clone();
     let trace: crate::env::net::NetTrace = Arc::new(move |_, note| {
@@ -168,7 +179,8 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
     report
 }
 
-/// Proposes the plan's limits that all replicas share, unless they are the defaults.
+/// Proposes the plan's limits, unless they are the defaults. They affect the outcome of commands,
+/// so all replicas must get them through the log and not from their own knobs.
 pub(crate) async fn set_limits(cluster: &Cluster) {
     let (knobs, defaults) = (&cluster.plan.knobs, Knobs::default());
     let limits = Limits {
@@ -213,7 +225,8 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     } else {
         None
     };
-    // Last, because its operator restarts workers, which needs the supervisor.
+    // Last, because its operator restarts workers. That needs the supervisor, which is spawned
+    // next.
     let stacks = GeneratedStacks::start(cluster, &done).await;
     let start = recorder.now();
     let supervisor = madsim::task::spawn(supervise(cluster.clone()));
@@ -264,6 +277,8 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     let before = cluster.world.network.counters();
     let happened = Schedule::run(&faults, &plan.steps, plan.duration).await;
     let after = cluster.world.network.counters();
+    // The faults are over: stop the load. Liveness is required only from here on, because no
+    // cluster can promise progress under arbitrary faults.
     done.store(true, Ordering::Relaxed);
     let calm = recorder.now();
     let ending = Ending {
@@ -280,6 +295,8 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         let rate = count as f64 / (calm - start).as_secs_f64().max(0.001);
         report.measures.insert(name.to_owned(), rate.round());
     }
+    // Look for leaks only in a run that has passed so far. A cluster that did not recover is not
+    // idle, and would add a misleading failure.
     if recorder.read(|recorded| recorded.failures.is_empty())
         && let Err(leak) = idle::check(cluster).await
     {
@@ -319,6 +336,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         });
 }
 
+/// Stands in for the service manager of each machine, which restarts processes that have exited.
 async fn supervise(cluster: Cluster) {
     loop {
         madsim::time::sleep(SUPERVISE_INTERVAL).await;
@@ -326,7 +344,7 @@ async fn supervise(cluster: Cluster) {
     }
 }
 
-/// Adds to a timeline when clients got answers, and when not.
+/// Adds to a timeline when writes were acknowledged, refused, or left with an unknown outcome.
 fn with_clients(mut timeline: Timeline, history: &History) -> Timeline {
     timeline.acknowledged_us = history
         .acknowledged
@@ -347,8 +365,8 @@ fn with_clients(mut timeline: Timeline, history: &History) -> Timeline {
     timeline
 }
 
-/// Nodes that clients know: the founders, and in a cluster that starts with fewer than three also
-/// those that join later. If machines are replaced, the current managers.
+/// The nodes that clients connect to: the founders and, in a cluster that starts with fewer than
+/// three, also those that join later. If machines are replaced, the current managers.
 pub(crate) fn client_endpoint_names(cluster: &Cluster) -> Vec<String> {
     let plan = &cluster.plan;
     if plan.changes_machines() {
@@ -372,6 +390,8 @@ pub(crate) fn endpoints(names: &[String]) -> Vec<String> {
 pub(crate) fn finish_report(report: &mut Report, recorder: &Recorder) {
     report.virtual_ms = u64::try_from(recorder.now().as_millis()).unwrap_or(u64::MAX);
     copy_recording(report, recorder);
+    // Include the disk operations, so that the determinism check also catches runs that differ only
+    // in their I/O.
     report.hash += &format!("{:016x}", simdisk::op_hash());
 }
 
