@@ -7,7 +7,7 @@
 //!
 //! A removed node refuses all requests, so that clients use another one. It keeps its data, and
 //! still votes: until the others have recorded the change, they may need its vote
-//! (`docs/internals/architecture.md`, "A change of membership").
+//! (`docs/internals/decisions/membership-changes.md`).
 
 use super::Control;
 use base::types::{NodeId, Role};

@@ -33,7 +33,7 @@
 //! - *A configuration takes effect when its entry is applied*, so a node must never start with one
 //!   that is two changes old. Therefore the commit index is written with every batch of entries and
 //!   with every committed change, and the next change waits until this one is confirmed
-//!   ([`Core::is_change_confirmed`]; `docs/internals/architecture.md`, "A change of membership").
+//!   ([`Core::is_change_confirmed`]; `docs/internals/decisions/membership-changes.md`).
 //! - *A single voter sends appends before its new term is durable*: [`Core`] holds them back.
 //! - *A leader that applies its own removal panics* at its next commit: it steps down first.
 //! - *A node panics if it campaigns while it installs a snapshot*, or if it wins as the only voter
