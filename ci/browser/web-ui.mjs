@@ -21,7 +21,7 @@ const browser = await chromium.launch({
   executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium",
   args: ["--disable-gpu", "--disable-background-networking"],
 });
-// The certificate of a manager is signed by the cluster's own authority.
+// The certificate of a manager is signed by the cluster's own CA.
 const page = await browser.newPage({ viewport: { width: 1280, height: 860 }, ignoreHTTPSErrors: true });
 const secureUrl = url.replace("http:", "https:");
 page.setDefaultTimeout(20_000);
@@ -140,7 +140,7 @@ await go("services/crash");
 await see("48 lost");
 check((await page.getByText("swordfish").count()) === 0, "values of variables are hidden");
 await judge("crash");
-await click("Show values of variables");
+await click("Show environment values");
 await see("swordfish");
 remove("crash");
 
@@ -204,7 +204,7 @@ check(true, "updated and rolled back");
 
 // Why a task waits.
 await go("services/images");
-await see("Why tasks wait");
+await see("Why tasks are waiting");
 await shot("waits");
 
 // An alert leads to the handbook.
@@ -280,7 +280,7 @@ await go("");
 await see(/worker w4 is down, for/, { timeout: 90_000 });
 await see("worker w4 marked down");
 await see("report → shop");
-await see("are missing: no response", { state: "hidden" });
+await see("Counts are incomplete", { state: "hidden" });
 check(true, "the page says that w4 is down, without reloading");
 await page.mouse.move(0, 0);
 await shot("worker-down");

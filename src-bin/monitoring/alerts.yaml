@@ -13,8 +13,8 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "No manager leads: nothing can be written"
-          description: "Tasks keep running. Run `seaworthy cluster health` and start managers until a majority runs."
+          summary: "The cluster has no leader: writes fail"
+          description: "Tasks keep running. Run `seaworthy cluster health` and start managers until quorum is restored."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthynoleader
       - alert: SeaworthyQuorumLost
         expr: >-
@@ -22,8 +22,8 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "Only {{ $value }} managers respond: less than a majority"
-          description: "Start managers, in any order. Delete no data and create no new cluster."
+          summary: "Only {{ $value }} managers respond: quorum is lost"
+          description: "Start managers, in any order. Do not delete data or create a new cluster."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyquorumlost
       - alert: SeaworthyManagerDown
         expr: >-
@@ -32,7 +32,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Manager {{ $labels.instance }} does not respond"
-          description: "The others continue. Start it before a second one fails."
+          description: "The other managers keep working. Start it before a second one fails."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthymanagerdown
       - alert: SeaworthyManagerCutOff
         expr: >-
@@ -41,7 +41,7 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "The leader cannot reach {{ $value }} managers, although more of them run"
+          summary: "The leader cannot reach {{ $value }} managers, although more of them are running"
           description: "Check the network between the managers, port 8101."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthymanagercutoff
       - alert: SeaworthyTwoLeaders
@@ -50,8 +50,8 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} managers lead"
-          description: "A leader without a majority steps down within seconds. So these managers belong to different clusters."
+          summary: "{{ $value }} managers claim to be the leader"
+          description: "A leader without quorum steps down within seconds, so these managers belong to different clusters."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthytwoleaders
       - alert: SeaworthyFrequentElections
         expr: >-
@@ -76,8 +76,8 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} partitions of topics have no leader"
-          description: "Nobody can write to them or read them. Start the managers that have their replicas."
+          summary: "{{ $value }} partitions have no leader"
+          description: "They cannot be read or written. Start the managers that have their replicas."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthytopicunavailable
       - alert: SeaworthyTopicUnderReplicated
         expr: >-
@@ -85,7 +85,7 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} partitions of topics lack a replica"
+          summary: "{{ $value }} partitions are under-replicated"
           description: "Records are safe, but another failure can make them unavailable."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthytopicunderreplicated
       - alert: SeaworthyBackupFailed
@@ -95,7 +95,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The last backup has failed"
-          description: "`seaworthy backup schedule show` has the error and the last good backup."
+          description: "`seaworthy backup schedule show` prints the error and the last successful backup."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthybackupfailed
       - alert: SeaworthyBackupOverdue
         expr: >-
@@ -104,7 +104,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "No scheduled backup has succeeded for two intervals"
-          description: "`seaworthy backup schedule show` has the error and the last good backup."
+          description: "`seaworthy backup schedule show` prints the error and the last successful backup."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthybackupoverdue
       - alert: SeaworthyArchiveLags
         expr: >-
@@ -112,7 +112,7 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "The archive of topics is minutes behind"
+          summary: "The topic archive is minutes behind"
           description: "A restore would lose these records. `seaworthy backup archive` prints why."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyarchivelags
       - alert: SeaworthyDataLost
@@ -120,8 +120,8 @@ groups:
           seaworthy_data_lost == 1 unless seaworthy_data_lost offset 1d == 1
         labels: { severity: warning }
         annotations:
-          summary: "The log of manager {{ $labels.instance }} was damaged or missing when it started"
-          description: "It has joined again by itself. Check its disk: this alert ends after a day."
+          summary: "The log of manager {{ $labels.instance }} was corrupt or missing at startup"
+          description: "It has rejoined automatically. Check its disk. This alert clears after a day."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthydatalost
   # These follow the conditions that `seaworthy cluster health` lists.
   - name: seaworthy-health
@@ -132,8 +132,8 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} topics refuse records, because their managers are full"
-          description: "Free space, or let the topics keep less. Producers continue by themselves."
+          summary: "{{ $value }} topics reject records because their managers are out of space"
+          description: "Free up space or reduce retention. Producers resume automatically."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyrecordsrefused
       - alert: SeaworthyServiceDown
         expr: >-
@@ -141,8 +141,8 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} services have no task that runs"
-          description: "`seaworthy cluster health` names them, `seaworthy service explain NAME` says why."
+          summary: "{{ $value }} services have no running tasks"
+          description: "`seaworthy cluster health` lists them, and `seaworthy service explain NAME` shows why."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyservicedown
       - alert: SeaworthyVolumeUnavailable
         expr: >-
@@ -152,7 +152,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} replicated volumes have no quorum"
-          description: "`seaworthy cluster health` names them, and says what to do."
+          description: "`seaworthy cluster health` lists them and explains what to do."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyvolumeunavailable
       - alert: SeaworthyVolumeAtRisk
         expr: >-
@@ -162,7 +162,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Replicated volumes need attention: {{ $labels.kind }}"
-          description: "`seaworthy cluster health` names them, and says what to do."
+          description: "`seaworthy cluster health` lists them and explains what to do."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyvolumeatrisk
       - alert: SeaworthyMemoryShort
         expr: >-
@@ -170,8 +170,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Clients of {{ $labels.instance }} wait for its memory, or are refused"
-          description: "Find clients that do not read their answers, or raise `limits.memory_bytes`."
+          summary: "Clients of {{ $labels.instance }} are waiting for memory or being rejected"
+          description: "Find clients that do not read their responses, or raise `limits.memory_bytes`."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthymemoryshort
       - alert: SeaworthyCorruption
         expr: >-
@@ -179,7 +179,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Manager {{ $labels.instance }} has found corrupt or missing data"
-          description: "Its log names the file. Check that disk, then run `seaworthy cluster verify`."
+          description: "Its log shows which file. Check that disk, then run `seaworthy cluster verify`."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthycorruption
       - alert: SeaworthyWebhookFails
         expr: >-
@@ -188,7 +188,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Manager {{ $labels.instance }} cannot notify a webhook"
-          description: "`seaworthy cluster health` names the webhook and the error."
+          description: "`seaworthy cluster health` shows the webhook and the error."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthywebhookfails
       # Every failure that has no rule of its own.
       - alert: SeaworthyDegraded
@@ -200,7 +200,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The cluster is not healthy: {{ $labels.kind }}"
-          description: "`seaworthy cluster health` says what to do."
+          description: "`seaworthy cluster health` explains what to do."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthydegraded
   - name: seaworthy-requests
     rules:
@@ -215,8 +215,8 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests of HTTP, Kafka or etcd fail"
-          description: "`seaworthy cluster health` names the cause."
+          summary: "{{ $value | humanizePercentage }} of HTTP, Kafka or etcd requests are failing"
+          description: "`seaworthy cluster health` shows the cause."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyerrors
       - alert: SeaworthyErrorBudget
         expr: >-
@@ -226,8 +226,8 @@ groups:
           / sum by (cluster) (rate(seaworthy_http_requests_total{route!~"/health.*"}[5m])) > 0.01)
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests of the last hour failed"
-          description: "At this rate, a monthly budget of 0.1 % is used up in three days."
+          summary: "{{ $value | humanizePercentage }} of requests failed in the last hour"
+          description: "At this rate, a monthly error budget of 0.1% is used up in three days."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyerrorbudget
       - alert: SeaworthySlowRequests
         expr: >-
@@ -240,8 +240,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "One in a hundred requests ({{ $labels.route }}{{ $labels.request }}) takes {{ $value | humanizeDuration }} or longer"
-          description: "Look at the alerts on commits and disks first."
+          summary: "1% of requests ({{ $labels.route }}{{ $labels.request }}) take {{ $value | humanizeDuration }} or longer"
+          description: "Check the commit latency and disk alerts first."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyslowrequests
       - alert: SeaworthySlowCommits
         expr: >-
@@ -250,8 +250,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "One in twenty writes takes {{ $value | humanizeDuration }} or longer to commit"
-          description: "A majority has slow disks, or the network between the managers is slow."
+          summary: "5% of writes take {{ $value | humanizeDuration }} or longer to commit"
+          description: "A majority of the managers have slow disks, or the network between the managers is slow."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyslowcommits
   - name: seaworthy-disks
     rules:
@@ -263,7 +263,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} needs {{ $value | humanizeDuration }} to sync the log"
-          description: "If this manager leads, hand over with `seaworthy cluster transfer`."
+          description: "If this manager is the leader, transfer leadership with `seaworthy cluster transfer`."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyslowdisk
       - alert: SeaworthyDiskSpaceLow
         expr: >-
@@ -289,8 +289,8 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Manager {{ $labels.instance }} does not lead, because its disk is nearly full"
-          description: "Free or add space. The manager recovers by itself."
+          summary: "Manager {{ $labels.instance }} will not act as leader because its disk is nearly full"
+          description: "Free or add space. The manager recovers automatically."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyreadonly
       - alert: SeaworthyWritesRefused
         expr: >-
@@ -298,8 +298,8 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "All managers refuse writes, because their disks are nearly full"
-          description: "Free or add space on one of them. Writes resume by themselves."
+          summary: "All managers reject writes because their disks are nearly full"
+          description: "Free or add space on one of them. Writes resume automatically."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthywritesrefused
       - alert: SeaworthyLogTooLong
         expr: >-
@@ -309,7 +309,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The log of {{ $labels.instance }} has {{ $value }} files"
-          description: "Snapshots fail, or their transfer to another manager does not end."
+          description: "Snapshots are failing, or a snapshot transfer to another manager is not finishing."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthylogtoolong
   # One Prometheus must watch both sites. With several pairs, give their targets a label `pair`.
   - name: seaworthy-sites
@@ -332,7 +332,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The standby site is more than 5 seconds behind, or has no complete copy"
-          description: "A failover would lose more than usual, or is not possible. `seaworthy site status` says why."
+          description: "A failover would lose more than usual, or is not possible. `seaworthy site status` shows why."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthystandbybehind
       - alert: SeaworthyWitnessProblem
         expr: >-
@@ -341,7 +341,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A site has a problem with its witness"
-          description: "There is no automatic failover, or the primary depends on the standby. `seaworthy site status` says why."
+          description: "There is no automatic failover, or the primary depends on the standby. `seaworthy site status` shows why."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthywitnessproblem
   - name: seaworthy-workers
     rules:
@@ -352,7 +352,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} workers are down"
-          description: "Their tasks run elsewhere if there is room. `seaworthy node ls` names the workers."
+          description: "Their tasks run elsewhere if there is capacity. `seaworthy node ls` lists the workers."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyworkerdown
       - alert: SeaworthyHeartbeatsLate
         expr: >-
@@ -360,8 +360,8 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The heartbeats of a worker are late again and again"
-          description: "The worker is overloaded or its network is bad. It may soon be marked down."
+          summary: "A worker's heartbeats are repeatedly late"
+          description: "The worker is overloaded or its network is unreliable. It may soon be marked down."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyheartbeatslate
       - alert: SeaworthyWorkerDegraded
         expr: >-
@@ -370,7 +370,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Worker {{ $labels.instance }} keeps crashing, or has a problem with a disk or a port"
-          description: "`seaworthy cluster health` says which."
+          description: "`seaworthy cluster health` shows the problem."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyworkerdegraded
       - alert: SeaworthyTaskWaits
         expr: >-
@@ -378,7 +378,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A task has waited for a worker for {{ $value | humanizeDuration }}"
-          description: "`seaworthy service ls` shows which service lacks copies, `seaworthy service explain NAME` why."
+          description: "`seaworthy service ls` shows which service is missing replicas, and `seaworthy service explain NAME` shows why."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthytaskwaits
       - alert: SeaworthyTasksFail
         expr: >-
@@ -389,7 +389,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | humanize }} tasks failed within 10 minutes"
-          description: "`seaworthy events` names them, `seaworthy service logs NAME` shows their output."
+          description: "`seaworthy events` lists them, and `seaworthy service logs NAME` shows their output."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthytasksfail
       - alert: SeaworthyWorkersFull
         expr: >-
@@ -407,8 +407,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} tasks of {{ $labels.service }} get no connections"
-          description: "Connections to them have failed. `seaworthy service traffic NAME` names the tasks."
+          summary: "{{ $value }} tasks of {{ $labels.service }} are not receiving connections"
+          description: "Connections to them have failed. `seaworthy service traffic NAME` lists the tasks."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthybreakeropen
   - name: seaworthy-services
     rules:
@@ -418,8 +418,8 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "Breakers of {{ $labels.service }} test their tasks again and again"
-          description: "Tasks fail now and then. `seaworthy service traffic NAME` names them."
+          summary: "Circuit breakers of {{ $labels.service }} keep probing its tasks"
+          description: "Tasks are failing intermittently. `seaworthy service traffic NAME` lists them."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthybreakerprobing
       - alert: SeaworthyServiceErrors
         expr: >-
@@ -428,8 +428,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.service }} fail"
-          description: "`seaworthy service explain NAME` names the service at which the failures begin."
+          summary: "{{ $value | humanizePercentage }} of requests to {{ $labels.service }} are failing"
+          description: "`seaworthy service explain NAME` shows the service where the failures originate."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyserviceerrors
       - alert: SeaworthyServiceFails
         expr: >-
@@ -438,8 +438,8 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.service }} fail"
-          description: "`seaworthy service explain NAME` names the service at which the failures begin."
+          summary: "{{ $value | humanizePercentage }} of requests to {{ $labels.service }} are failing"
+          description: "`seaworthy service explain NAME` shows the service where the failures originate."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyservicefails
       - alert: SeaworthyServiceSlow
         expr: >-
@@ -448,7 +448,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "5 % of the calls to {{ $labels.service }} take more than {{ $value | humanizeDuration }}"
+          summary: "5% of requests to {{ $labels.service }} take more than {{ $value | humanizeDuration }}"
           description: "`seaworthy service traffic NAME` shows the latency of each task."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyserviceslow
       - alert: SeaworthyServiceVerySlow
@@ -458,7 +458,7 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "5 % of the calls to {{ $labels.service }} take more than {{ $value | humanizeDuration }}"
+          summary: "5% of requests to {{ $labels.service }} take more than {{ $value | humanizeDuration }}"
           description: "`seaworthy service traffic NAME` shows the latency of each task."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyserviceveryslow
       - alert: SeaworthyServiceBudgetLow
@@ -483,7 +483,7 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.service }} uses its error budget {{ $value | humanize }} times too fast"
+          summary: "{{ $labels.service }} is burning its error budget {{ $value | humanize }} times too fast"
           description: "`seaworthy service traffic NAME` shows the budget and its burn rates."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyservicebudgetburns
   - name: seaworthy-monitoring
@@ -494,6 +494,6 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Prometheus has no managers to watch"
-          description: "The job must be called `seaworthy`. Until then no other alert can fire."
+          summary: "Prometheus is not scraping any managers"
+          description: "The scrape job must be named `seaworthy`. Until it is, no other alert can fire."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthynotmonitored

@@ -546,8 +546,8 @@ tests:
             exp_annotations:
               summary: A task has waited for a worker for 12m 34s
               description: >-
-                `seaworthy service ls` shows which service lacks copies, `seaworthy service explain
-                NAME` why.
+                `seaworthy service ls` shows which service is missing replicas, and `seaworthy
+                service explain NAME` shows why.
               runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthytaskwaits
   - interval: 1m
     input_series:

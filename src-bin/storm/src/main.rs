@@ -3,8 +3,8 @@
 
 #[cfg(madsim)]
 fn main() -> std::process::ExitCode {
-    /// Where sweeps start by default, and so in CI. It advances when work on an issue begins, and
-    /// never to get rid of a failure.
+    /// Where sweeps start by default, and so in CI. Advance it regularly to explore new seeds,
+    /// but never to get rid of a failure.
     const FIRST_SEED: u64 = 27_116_000_000;
     sim_tools::cli::main(FIRST_SEED)
 }

@@ -49,7 +49,7 @@ settings! {
         name: String;
         /// directory for all data of the node
         data_dir: PathBuf;
-        /// timing of heartbeats and elections
+        /// timing profile for heartbeats and elections
         profile: Profile = Profile::Edge;
     }
     listen: Listen {
@@ -57,40 +57,39 @@ settings! {
         http: String;
         /// connections from other nodes, host:port
         peer: String;
-        /// HTTP address that others use, if it differs
+        /// HTTP address to advertise, if it differs from the listen address
         advertise_http: Option<String> = None;
-        /// peer address that others use, if it differs
+        /// peer address to advertise, if it differs from the listen address
         advertise_peer: Option<String> = None;
-        /// ask managers that do not reach this one to try its current peer address; never set it on
-        /// a copy of a data directory
+        /// ask managers that cannot reach this one to try its current peer address; never set this
+        /// on a copy of a data directory
         announce_peer: bool = false;
-        /// additional host names of this node, separated by commas
+        /// additional host names of this node, comma-separated
         // Such as the name of a reverse proxy. Requests for other names are rejected, because a web
         // page can make them (see `crate::browsers`).
         hosts: Option<String> = None;
-        /// Kafka clients, host:port; if unset, this manager serves none
+        /// Kafka listener, host:port; disabled if unset
         kafka: Option<String> = None;
-        /// address that Kafka clients are told to use, if it differs
+        /// address to advertise to Kafka clients, if it differs from the listen address
         advertise_kafka: Option<String> = None;
-        /// further listeners for Kafka clients, separated by commas: NAME=ADDRESS or
-        /// NAME=ADDRESS/ADVERTISED
+        /// additional Kafka listeners, comma-separated: NAME=ADDRESS or NAME=ADDRESS/ADVERTISED
         kafka_listeners: Option<String> = None;
-        /// clients of etcd, host:port; if unset, this manager serves none
+        /// etcd listener, host:port; disabled if unset
         etcd: Option<String> = None;
-        /// address that clients of etcd are told to use, if it differs
+        /// address to advertise to etcd clients, if it differs from the listen address
         advertise_etcd: Option<String> = None;
     }
-    /// TLS on the ports for clients of etcd and Kafka. Changed files are read again.
+    /// TLS on the etcd and Kafka ports. The files are reloaded when they change.
     client_tls: ClientTls {
-        /// certificate of the ports for etcd and Kafka, with its chain (PEM); if unset, that of the
-        /// cluster's authority
+        /// server certificate and chain for the etcd and Kafka ports (PEM); if unset, one issued by
+        /// the cluster's CA
         cert_file: Option<String> = None;
         /// private key of that certificate (PEM)
         key_file: Option<String> = None;
-        /// further authorities of client certificates (PEM); the common name is the user of an API
-        /// key
+        /// additional CAs for client certificates (PEM); the common name is the user of an API key
         ca_file: Option<String> = None;
-        /// what clients must use; if unset, certificate with ca_file, otherwise tls with cert_file
+        /// what clients must use; defaults to certificate if ca_file is set, otherwise to tls if
+        /// cert_file is set
         require: Option<TlsRequirement> = None;
     }
     /// The founding members, or the members through which this node joins.
@@ -101,77 +100,78 @@ settings! {
         members: Vec<MemberConfig> = Vec::new();
         /// join an existing cluster instead of creating one
         join: bool = false;
-        /// manager token to join with; never printed
+        /// manager join token; never printed
         // Not needed if a member has added this node by name.
         token: Option<TokenText> = None;
         /// file that contains the token
         token_file: Option<String> = None;
-        /// whether a new cluster requires authentication; off also ends the warning about open
+        /// whether a new cluster requires authentication; off also silences the warning about open
         /// listeners
         // By default it does, unless its nodes listen only on this machine. A cluster that exists
         // is changed with `cluster auth`.
         auth: Option<NewClusterAuth> = None;
-        /// failure domain of this manager; the replicas of a partition are spread over zones
+        /// failure domain of this manager; the replicas of a partition are spread across zones
         zone: Option<String> = None;
     }
     limits: Limits {
-        /// longest key, bytes
+        /// maximum key size, bytes
         key_bytes_max: usize = 4 << 10;
-        /// longest value, bytes
+        /// maximum value size, bytes
         value_bytes_max: usize = 3 << 19;
-        /// longest request body, bytes
+        /// maximum request body size, bytes
         body_bytes_max: usize = 3 << 19;
-        /// most records in one range response
+        /// maximum number of records in a range response
         range_max: usize = 1_000;
-        /// most operations in one transaction
+        /// maximum number of operations in a transaction
         txn_ops_max: usize = 128;
         /// maximum number of client connections on each port
         connections_max: usize = 4_096;
-        /// memory for the requests, answers and watches of clients, bytes; 0 for a quarter of the
+        /// memory budget for client requests, responses and watches, bytes; 0 for a quarter of the
         /// memory
         memory_bytes: usize = 0;
-        /// longest transaction.timeout.ms of a Kafka producer, milliseconds
+        /// maximum transaction.timeout.ms of a Kafka producer, milliseconds
         transaction_ms_max: u32 = 900_000;
         /// timeout for slow clients, milliseconds
         // For sending the head of a request, and for receiving a response.
         slow_client_ms: u64 = 10_000;
-        /// requests to the HTTP API at the same time; 0 for no limit
+        /// maximum number of concurrent HTTP API requests; 0 for no limit
         requests_max: u32 = 0;
-        /// requests to the HTTP API per second; 0 for no limit
+        /// rate limit for HTTP API requests, per second; 0 for no limit
         requests_per_s: u32 = 0;
-        /// burst size of that rate; 0 for the rate
+        /// burst size of the rate limit; 0 for the same as the rate
         requests_burst: u32 = 0;
-        /// requests that may wait when one of these limits is reached
+        /// maximum number of requests queued at the concurrency or rate limit
         requests_waiting_max: u32 = 0;
-        /// how long they wait, milliseconds
+        /// how long a queued request may wait, milliseconds
         requests_wait_ms: u64 = 500;
-        /// share of these limits from which lists and watches are refused, percent
+        /// load at which lists and watches are rejected, in percent of the request limits
         requests_shed_percent: u32 = 80;
     }
     storage: Storage {
         /// log entries between snapshots; 10,000 if unset
         snapshot_entries: Option<u64> = None;
-        /// free disk space, besides a copy of the data, below which writes are refused, bytes; 256
-        /// MiB if unset
+        /// writes are rejected below this much free disk space plus room for a copy of the data,
+        /// bytes; 256 MiB if unset
         disk_low_bytes: Option<u64> = None;
-        /// age at which the history of keys is compacted, milliseconds; one day if unset
+        /// age at which key history is compacted, milliseconds; one day if unset
         history_ms: Option<u64> = None;
-        /// size of replaced and deleted values above which it is compacted earlier, bytes; 512 MiB
-        /// if unset
+        /// key history is compacted earlier if overwritten and deleted values exceed this size,
+        /// bytes; 512 MiB if unset
         history_bytes: Option<u64> = None;
-        /// cache for the store's files, bytes; 32 MiB if unset
+        /// block cache size of the key-value store, bytes; 32 MiB if unset
         cache_bytes: Option<u64> = None;
-        /// remote storage of topics, the same on all managers: s3://BUCKET/PREFIX or a shared
+        /// remote storage for topics, the same on all managers: s3://BUCKET/PREFIX or a shared
         /// directory
         remote: Option<String> = None;
-        /// quota for the partitions on this manager, bytes; records are refused from 90 % of it
+        /// disk quota for the partitions on this manager, bytes; records are rejected once 90% is
+        /// used
         stream_bytes_max: Option<u64> = None;
     }
-    /// The manager that a client asks decides, so all managers should have the same.
+    /// The manager that receives a request applies its own settings, so keep them the same on all.
     topics: Topics {
-        /// create a topic when a Kafka client asks for one that does not exist
+        /// create a topic automatically when a Kafka client requests one that does not exist
         create_on_use: bool = true;
-        /// partitions of a topic that is created without a number (Kafka's `num.partitions`)
+        /// default number of partitions for a new topic (Kafka's `num.partitions`)
         num_partitions: usize = 1;
     }
     /// Detection of failed workers. The leader's settings apply, so all managers should have the
@@ -186,20 +186,20 @@ settings! {
     }
     /// For a cluster that is one of two sites. The leader's settings apply.
     site: Site {
-        /// program that the leader runs when the role of this site has changed
+        /// absolute path of an executable that the leader runs when the role of this site changes
         hook: Option<String> = None;
-        /// time after which that program is killed, milliseconds; 30,000 if unset
+        /// time after which the hook is killed, milliseconds; 30,000 if unset
         hook_timeout_ms: Option<u64> = None;
-        /// rate at which a standby reads keys and topics from the primary, bytes per second; no
-        /// limit if unset
+        /// rate limit for replicating keys and topics from the primary to a standby, bytes per
+        /// second; no limit if unset
         copy_bytes_per_s: Option<u64> = None;
     }
     /// For routes with `certificate = "acme"`. The leader's settings apply.
     acme: Acme {
-        /// URL of the ACME directory from which routes get certificates, the same on all managers;
-        /// that of Let's Encrypt if unset
+        /// ACME directory URL for route certificates, the same on all managers; Let's Encrypt if
+        /// unset
         directory: Option<String> = None;
-        /// PEM file with the root certificates of that server; those of the machine if unset
+        /// root certificates for verifying the ACME server (PEM); the system's if unset
         trust_file: Option<PathBuf> = None;
     }
     log: Log {

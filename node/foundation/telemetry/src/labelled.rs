@@ -7,28 +7,27 @@ crate::page::table! {
     RAFT_REPLICATION_LAG_ENTRIES: Gauge "seaworthy_raft_replication_lag_entries";
     /// HTTP requests by method, route and status.
     HTTP_REQUESTS: Counter "seaworthy_http_requests_total";
-    /// HTTP requests that were refused because of the limits for requests, by class.
+    /// HTTP requests rejected by the request limits, by class.
     HTTP_REQUESTS_SHED: Counter "seaworthy_http_requests_shed_total";
     /// Time from receiving a request's headers to sending the response headers, by method and
     /// route.
     HTTP_REQUEST_DURATION_SECONDS: Histogram(&SLOW_SECONDS) "seaworthy_http_request_duration_seconds";
-    /// Answered Kafka requests, by request and by the first error code of the answer; 0 for none.
+    /// Completed Kafka requests, by request type and the response's first error code (0 for none).
     KAFKA_REQUESTS: Counter "seaworthy_kafka_requests_total";
-    /// Time from receiving a Kafka request to its answer. Fetch, JoinGroup and SyncGroup wait on
-    /// purpose.
+    /// Time from receiving a Kafka request to its response. Fetch, JoinGroup and SyncGroup block by
+    /// design.
     KAFKA_REQUEST_DURATION_SECONDS: Histogram(&SLOW_SECONDS) "seaworthy_kafka_request_duration_seconds";
-    /// Ended calls of etcd's protocol, by request and gRPC status code.
+    /// Completed etcd requests, by request type and gRPC status code.
     ETCD_REQUESTS: Counter "seaworthy_etcd_requests_total";
-    /// Duration of calls of etcd's protocol, by request, except for streams, locks and campaigns.
+    /// Duration of etcd requests, by request type, excluding streams, locks and campaigns.
     ETCD_REQUEST_DURATION_SECONDS: Histogram(&SLOW_SECONDS) "seaworthy_etcd_request_duration_seconds";
-    /// Objects with each condition of `/health`, as far as this manager knows, by kind and
-    /// severity.
+    /// Objects affected by each `/health` condition, as seen by this manager, by kind and severity.
     HEALTH_CONDITIONS: Gauge "seaworthy_health_conditions";
-    /// The part of `limits.memory_bytes` for each purpose: calls and watches, requests, answers.
+    /// Share of `limits.memory_bytes` for each purpose: calls and watches, requests, and responses.
     MEMORY_BUDGET_BYTES: Gauge "seaworthy_memory_budget_bytes";
-    /// Memory that clients hold, by purpose.
+    /// Memory held for clients, by purpose.
     MEMORY_USED_BYTES: Gauge "seaworthy_memory_used_bytes";
-    /// How often a client had to wait for memory or was refused, by purpose.
+    /// Times that a client had to wait for memory or was rejected, by purpose.
     MEMORY_SHORTAGES: Counter "seaworthy_memory_shortages_total";
     /// Operations on the store, by operation and status.
     STORAGE_OPERATIONS: Counter "seaworthy_storage_operations_total";
@@ -37,7 +36,7 @@ crate::page::table! {
     /// Number of nodes by role and status. Managers are active, silent or learner; workers are
     /// joining, ready or down. Only reported by the leader.
     NODES: Gauge "seaworthy_nodes_total";
-    /// Number of tasks by state, including recently ended ones. Only reported by the leader.
+    /// Number of tasks by state, including recently finished ones. Only reported by the leader.
     TASKS: Gauge "seaworthy_tasks_total";
     /// Records that clients have written to this manager, by topic.
     STREAM_RECORDS_IN: Counter "seaworthy_stream_records_in_total";
@@ -51,12 +50,12 @@ crate::page::table! {
     STREAM_START_OFFSET: Gauge "seaworthy_stream_start_offset";
     /// Offset after the last committed record of a partition. Only reported by its leader.
     STREAM_END_OFFSET: Gauge "seaworthy_stream_end_offset";
-    /// Records of a followed topic that a standby site lacked at the last contact.
+    /// Records of a followed topic that a standby site had not yet replicated at the last contact.
     SITE_TOPIC_LAG_RECORDS: Gauge "seaworthy_site_topic_lag_records";
-    /// Estimated size of the records of a followed topic that a standby site lacked at the last
-    /// contact.
+    /// Estimated size of the records of a followed topic that a standby site had not yet replicated
+    /// at the last contact.
     SITE_TOPIC_LAG_BYTES: Gauge "seaworthy_site_topic_lag_bytes";
-    /// Age of a standby site's copy of a topic; -1 before its first complete copy.
+    /// Replication lag of a topic on a standby site; -1 before its first full copy.
     SITE_TOPIC_LAG_SECONDS: Gauge "seaworthy_site_topic_lag_seconds";
     /// Records of a topic that a consumer group has not read yet. Only reported by the group's
     /// coordinator.

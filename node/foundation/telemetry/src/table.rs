@@ -104,7 +104,7 @@ unlabelled! {
     term: Gauge "seaworthy_raft_term";
     /// Time from the proposal of an entry to its commit. Only reported by the leader.
     commit_seconds: Histogram(&SLOW_SECONDS) "seaworthy_raft_commit_duration_seconds";
-    /// Elections that this node has started, since it runs.
+    /// Elections that this node has started since the process started.
     elections: Counter "seaworthy_raft_elections_total";
     /// Committed log entries that are not applied yet.
     apply_lag: Gauge "seaworthy_raft_apply_lag_entries";
@@ -112,11 +112,11 @@ unlabelled! {
     site_epoch: Gauge "seaworthy_site_epoch";
     /// 1 if this manager belongs to the primary of two sites and accepts writes, else 0.
     site_primary: Gauge "seaworthy_site_is_primary";
-    /// Age of a standby's copy; -1 before its first complete copy, 0 on other clusters.
+    /// Replication lag of a standby site; -1 before its first full copy, 0 on other clusters.
     site_lag_seconds: Gauge "seaworthy_site_lag_seconds";
-    /// Revisions that a standby lacks of those that the primary had at the last contact.
+    /// Revisions by which a standby was behind the primary at the last contact.
     site_lag_revisions: Gauge "seaworthy_site_lag_revisions";
-    /// Size of the keys and changes that a standby lacked at the last contact.
+    /// Size of the keys and changes that a standby had not yet replicated at the last contact.
     site_lag_bytes: Gauge "seaworthy_site_lag_bytes";
     /// 1 if this site has a witness and `site status` shows a problem with it, else 0.
     site_witness_problem: Gauge "seaworthy_site_witness_has_problem";
@@ -124,28 +124,28 @@ unlabelled! {
     log_entries: Gauge "seaworthy_raft_log_entries_total";
     /// Open client connections.
     connections: Gauge "seaworthy_http_connections";
-    /// Client connections refused because too many were open.
+    /// Client connections rejected because of the connection limit.
     connections_refused: Counter "seaworthy_http_connections_refused_total";
-    /// Resident memory of the process: the state, its caches, and what clients hold.
+    /// Resident memory of the process, including state, caches and memory held for clients.
     resident_bytes: Gauge "seaworthy_memory_resident_bytes";
-    /// Age of the last good backup: of the schedule if there is one, otherwise of `backup create`.
-    /// Zero without either.
+    /// Age of the last successful backup: the scheduled one if there is a schedule, otherwise the
+    /// one from `backup create`. Zero if there is neither.
     backup_age_seconds: Gauge "seaworthy_backup_age_seconds";
     /// Keys in the store.
     keys: Gauge "seaworthy_storage_keys_total";
     /// Size of the store on disk.
     store_bytes: Gauge "seaworthy_storage_size_bytes";
-    /// Size of the replaced and deleted values that the history of keys holds.
+    /// Size of the overwritten and deleted values kept in the key history.
     history_bytes: Gauge "seaworthy_storage_history_bytes";
-    /// Blocks of the store's files that were found in its cache.
+    /// Block cache hits in the key-value store.
     cache_hits: Counter "seaworthy_storage_cache_hits_total";
-    /// Blocks that had to be read from the store's files.
+    /// Block cache misses in the key-value store.
     cache_misses: Counter "seaworthy_storage_cache_misses_total";
     /// Total size of the segment files of the write-ahead log.
     wal_bytes: Gauge "seaworthy_wal_size_bytes";
     /// Number of segment files of the write-ahead log.
     wal_segments: Gauge "seaworthy_wal_segments_total";
-    /// Time until an append to a write-ahead log is durable, of keys or of partitions.
+    /// Time until an append to a write-ahead log is durable, for both keys and partitions.
     sync_seconds: Histogram(&SLOW_SECONDS) "seaworthy_wal_sync_duration_seconds";
     /// Snapshots taken or installed since this node started.
     snapshots: Counter "seaworthy_snapshots_total";
@@ -153,10 +153,10 @@ unlabelled! {
     disk_free: Gauge "seaworthy_disk_free_bytes";
     /// Size of the file system of the data directory.
     disk_size: Gauge "seaworthy_disk_size_bytes";
-    /// 1 if the node refuses writes because the disk is nearly full, else 0.
+    /// 1 if the node rejects writes because the disk is nearly full, else 0.
     read_only: Gauge "seaworthy_read_only";
-    /// 1 if this node found its log damaged or missing when it started, and joined again as a new
-    /// member; else 0.
+    /// 1 if this node found its log corrupt or missing at startup and rejoined as a new member,
+    /// else 0.
     data_lost: Gauge "seaworthy_data_lost";
     /// Number of services. Only reported by the leader.
     services: Gauge "seaworthy_services_total";
@@ -177,9 +177,9 @@ unlabelled! {
     scheduling_seconds: Histogram(&SLOW_SECONDS) "seaworthy_scheduling_latency_seconds";
     /// Duration of completed rollouts, while this node was the leader.
     rollout_seconds: Histogram(&LONG_SECONDS) "seaworthy_service_update_duration_seconds";
-    /// Passes of the reconciler while this node was the leader.
+    /// Reconciliation passes while this node was the leader.
     passes: Counter "seaworthy_reconcile_cycles_total";
-    /// Duration of a pass of the reconciler.
+    /// Duration of a reconciliation pass.
     pass_seconds: Histogram(&FAST_SECONDS) "seaworthy_reconcile_duration_seconds";
     /// Worker heartbeats received while this node was the leader.
     heartbeats: Counter "seaworthy_worker_heartbeats_total";
@@ -189,7 +189,7 @@ unlabelled! {
     suspicion: Gauge "seaworthy_worker_suspicion_phi";
     /// Bytes of segment files that the scrubber has read.
     stream_scrubbed: Counter "seaworthy_stream_scrubbed_bytes_total";
-    /// How often the scrubber or a read has found a segment file damaged or missing.
+    /// Times that the scrubber or a read found a corrupt or missing segment file.
     stream_damage: Counter "seaworthy_stream_damage_found_total";
     /// Records that compaction has removed from the replicas on this manager.
     stream_compacted: Counter "seaworthy_stream_compacted_records_total";
@@ -197,21 +197,21 @@ unlabelled! {
     stream_remote_uploaded: Counter "seaworthy_stream_remote_uploaded_bytes_total";
     /// Bytes that this manager has loaded from remote storage for consumers.
     stream_remote_read: Counter "seaworthy_stream_remote_read_bytes_total";
-    /// Requests to remote storage that have failed or got no answer.
+    /// Requests to remote storage that failed or got no response.
     stream_remote_errors: Counter "seaworthy_stream_remote_errors_total";
-    /// How often a read has found an object in remote storage damaged or missing.
+    /// Times that a read found a corrupt or missing object in remote storage.
     stream_remote_damage: Counter "seaworthy_stream_remote_damage_found_total";
-    /// The setting `storage.stream_bytes_max`; 0 without one.
+    /// Value of `storage.stream_bytes_max`; 0 if it is unset.
     stream_quota: Gauge "seaworthy_stream_quota_bytes";
-    /// Size of the files that count for `storage.stream_bytes_max`; 0 without this setting.
+    /// Size of the files that count towards `storage.stream_bytes_max`; 0 if it is unset.
     stream_quota_used: Gauge "seaworthy_stream_quota_used_bytes";
-    /// 1 if this manager refuses records because of its size quota or a nearly full disk, else 0.
+    /// 1 if this manager rejects records because of its size quota or a nearly full disk, else 0.
     stream_full: Gauge "seaworthy_stream_full";
     /// Partitions of topics that this manager leads.
     partitions_led: Gauge "seaworthy_stream_partitions_led";
-    /// Partitions that this manager leads, and whose replicas are missing or behind.
+    /// Partitions led by this manager that have missing or lagging replicas.
     under_replicated: Gauge "seaworthy_stream_under_replicated_partitions";
-    /// Partitions that nobody can use, because they have no leader, as far as this manager knows.
+    /// Partitions that are unavailable because they have no leader, as seen by this manager.
     partitions_without_leader: Gauge "seaworthy_stream_partitions_without_leader";
 }
 

@@ -1,4 +1,4 @@
-//! The metrics of a worker. Its proxy counts the latency of calls, and chooses the buckets.
+//! The metrics of a worker. Its proxy measures request latency, and chooses the buckets.
 
 crate::page::table! {
     /// Tasks of this worker by state.
@@ -17,9 +17,9 @@ crate::page::table! {
     EFFECTS_HELD: Gauge "seaworthy_worker_effects_held";
     /// 1 if this worker's state cannot be written, else 0.
     IS_UNSAVED: Gauge "seaworthy_worker_is_unsaved";
-    /// Disks that are full or fail; ports, routes and networks that do not work; a crash loop.
+    /// Current problems: full or failing disks, broken ports, routes or networks, and crash loops.
     PROBLEMS: Gauge "seaworthy_worker_problems";
-    /// Processor time of the task's current attempt.
+    /// CPU time of the task's current attempt.
     TASK_CPU_SECONDS: Counter "seaworthy_task_cpu_seconds_total";
     /// Resident memory of the task's processes.
     TASK_MEMORY_BYTES: Gauge "seaworthy_task_memory_bytes";
@@ -27,52 +27,52 @@ crate::page::table! {
     OPEN: Gauge "seaworthy_traffic_open";
     /// Connections that a task accepted.
     CONNECTIONS: Counter "seaworthy_traffic_connections_total";
-    /// Connections that a task refused or ended without a response.
+    /// Connections that a task refused or closed without a response.
     ERRORS: Counter "seaworthy_traffic_errors_total";
-    /// Bytes from clients.
+    /// Bytes received from clients.
     RECEIVED_BYTES: Counter "seaworthy_traffic_received_bytes_total";
-    /// Bytes to clients.
+    /// Bytes sent to clients.
     SENT_BYTES: Counter "seaworthy_traffic_sent_bytes_total";
-    /// Time for connecting to a task.
+    /// Total time spent connecting to a task.
     CONNECT_SECONDS: Counter "seaworthy_traffic_connect_seconds_total";
-    /// 1 if a task gets connections, else 0.
+    /// 1 if a task receives connections, else 0.
     IS_REACHABLE: Gauge "seaworthy_traffic_is_reachable";
-    /// Connections that wait because of a limit.
+    /// Connections queued because of a limit.
     WAITING: Gauge "seaworthy_traffic_waiting";
     /// Connections that were closed because of a limit.
     REFUSED: Counter "seaworthy_traffic_refused_total";
-    /// Calls that were refused before a limit, because of their class.
+    /// Requests shed because of their class, before a limit was reached.
     SHED: Counter "seaworthy_traffic_shed_total";
-    /// Requests that were sent again.
+    /// Requests that were retried.
     RETRIES: Counter "seaworthy_traffic_retries_total";
-    /// Tries that got no response in time.
+    /// Attempts that timed out waiting for a response.
     TIMEOUTS: Counter "seaworthy_traffic_timeouts_total";
     /// Times that a task was ejected as an outlier.
     EJECTIONS: Counter "seaworthy_traffic_ejections_total";
     /// Connections that were closed because no task could be reached.
     UNSERVED: Counter "seaworthy_traffic_unserved_total";
-    /// Calls that have got a response or have failed.
+    /// Requests that received a response or failed.
     CALLS: Counter "seaworthy_traffic_calls_total";
-    /// Calls that have failed for their caller.
+    /// Requests that failed from the caller's point of view.
     CALL_ERRORS: Counter "seaworthy_traffic_call_errors_total";
-    /// Errors that an admitted share, the degradation level or a feature switch has caused.
+    /// Errors caused by the admitted percentage, the degradation level or a feature switch.
     SWITCHED_OFF: Counter "seaworthy_traffic_switched_off_total";
-    /// Time until the head of an HTTP response, or until the first byte of a connection.
+    /// Time to the headers of an HTTP response, or to the first byte of a connection.
     CALL_DURATION_SECONDS: Histogram(&[]) "seaworthy_traffic_call_duration_seconds";
-    /// Tasks whose breaker is not closed, by its state.
+    /// Tasks whose circuit breaker is not closed, by breaker state.
     BREAKERS: Gauge "seaworthy_traffic_breakers";
-    /// Share of the calls that must be good.
+    /// Fraction of requests that must be good to meet the SLO.
     SLO_OBJECTIVE_RATIO: Gauge "seaworthy_traffic_slo_objective_ratio";
-    /// Calls that count for the objective.
+    /// Requests that count towards the SLO.
     SLO_CALLS: Counter "seaworthy_traffic_slo_calls_total";
-    /// Calls that have failed, or were too slow for the objective.
+    /// Requests that failed or were too slow for the SLO.
     SLO_BAD_CALLS: Counter "seaworthy_traffic_slo_bad_calls_total";
-    /// Calls in the window of the objective.
+    /// Requests in the SLO window.
     SLO_WINDOW_CALLS: Gauge "seaworthy_traffic_slo_window_calls";
-    /// Bad calls in the window of the objective.
+    /// Bad requests in the SLO window: those that failed or were too slow.
     SLO_WINDOW_BAD_CALLS: Gauge "seaworthy_traffic_slo_window_bad_calls";
-    /// Share of the error budget that is left, for the calls through this worker.
+    /// Fraction of the error budget that remains, for requests through this worker.
     SLO_BUDGET_LEFT_RATIO: Gauge "seaworthy_traffic_slo_budget_left_ratio";
-    /// Share of bad calls through this worker, divided by the allowed share.
+    /// Fraction of bad requests through this worker, divided by the fraction that the SLO allows.
     SLO_BURN_RATE: Gauge "seaworthy_traffic_slo_burn_rate";
 }

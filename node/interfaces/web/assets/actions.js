@@ -36,28 +36,28 @@ const LIFECYCLE = [
     verb: "Start",
     // In a stack, a service that never had replicas is meant to stay that way.
     appliesTo: (service, all) => isStopped(service) && !service.spec.builtin && (service.replicas_before_stop || all.length === 1),
-    effect: "Scales back to the replica count from before the stop.",
+    effect: "Restores the replica count from before the service was stopped.",
     tasks: replicasToStart,
     run: (path, service) => send("POST", `${path}/scale`, { body: { replicas: replicasToStart(service) } }),
   },
   {
     verb: "Restart",
     appliesTo: (service) => ["replicated", "global"].includes(service.mode) && !isStopped(service),
-    effect: "Replaces the tasks by their update policy. A service with a volume is down meanwhile.",
+    effect: "Replaces the tasks according to the update policy. A service with a volume is down during the restart.",
     run: (path) => send("POST", `${path}/restart`),
   },
   {
     verb: "Stop",
     isDestructive: true,
     appliesTo: (service) => service.mode === "replicated" && !isStopped(service),
-    effect: "Scales to 0 replicas. Settings and volumes stay, and Start restores the replica count.",
+    effect: "Scales to 0 replicas. Settings and volumes are kept, and Start restores the replica count.",
     run: (path) => send("POST", `${path}/scale`, { body: { replicas: 0 } }),
   },
   {
     verb: "Remove",
     isDestructive: true,
     appliesTo: () => true,
-    effect: "Stops the tasks, and deletes settings and earlier versions for good. Volumes and secrets stay.",
+    effect: "Stops the tasks and permanently deletes the settings and version history. Volumes and secrets are kept.",
     run: (path, { id, version }) => send("DELETE", path, { headers: { "if-match": `"${id}-${version}"` } }),
   },
 ];
@@ -157,7 +157,7 @@ const Problem = ({ error }) =>
   error &&
   html`<p class="problem" role="alert">
     ${error.message}${error.hint && html`<br /><span class="dim">${error.hint}</span>`}
-    ${error.isOutcomeUnknown && html`<br />The change may still happen: look at the service before you repeat it.`}
+    ${error.isOutcomeUnknown && html`<br />The change may still take effect. Check the service before you retry.`}
   </p>`;
 
 /** The effect of `spec`, from the scheduler of the manager. Null while it is not known. */
@@ -183,14 +183,14 @@ function usePlan(spec) {
 
 function Plan({ plan, error }) {
   if (error) return html`<${Problem} error=${error} />`;
-  if (!plan) return html`<p class="plan dim">Computing the effect…</p>`;
+  if (!plan) return html`<p class="plan dim">Computing the plan…</p>`;
   if (plan.action === "none") return html`<p class="plan">This changes nothing.</p>`;
   const changed = plan.nodes.filter((node) => node.starts || node.stops);
   const pending = plan.pending ?? [];
   return html`
     <div class="plan" aria-live="polite">
       <p>
-        <b>Starts ${plural(plan.starts, "task")}, stops ${plan.stops}</b>${plan.rollout && ", one step after the other"}.
+        <b>Starts ${plural(plan.starts, "task")}, stops ${plan.stops}</b>${plan.rollout && ", in a rolling update"}.
         ${plan.duration_ms_min > 0 && ` Takes at least ${duration(plan.duration_ms_min)}.`}
         ${plan.others > 0 && ` Also changes ${plural(plan.others, "task")} of other services.`}
       </p>
@@ -209,10 +209,10 @@ function Plan({ plan, error }) {
       ${
         plan.pending_count > 0 &&
         html`<p class="problem">
-        ${plural(plan.pending_count, "task")} would wait: ${pending[0]?.reason}
+        ${plural(plan.pending_count, "task")} would stay pending: ${pending[0]?.reason}
       </p>`
       }
-      ${!plan.complete && html`<p class="dim">The rollout is too long to compute to its end.</p>`}
+      ${!plan.complete && html`<p class="dim">The rollout is too long to preview in full.</p>`}
     </div>
   `;
 }
@@ -265,7 +265,7 @@ function Update({ service, path, close }) {
         <textarea rows="14" spellcheck="false" value=${text} onInput=${(event) => setText(event.target.value)}>
         </textarea>
       </label>
-      ${!spec && html`<p class="problem">This is no valid JSON yet.</p>`}
+      ${!spec && html`<p class="problem">This is not valid JSON.</p>`}
       ${isNew && html`<${Plan} ...${answer} />`}
     </${Dialog}>
   `;
@@ -283,10 +283,10 @@ function parse(text) {
 function RollBack({ service, path, close }) {
   const run = () => send("POST", `${path}/rollback`);
   return html`
-    <${Dialog} title=${`Roll ${service.name} back`} verb="Roll back" run=${run} close=${close}>
+    <${Dialog} title=${`Roll back ${service.name}`} verb="Roll back" run=${run} close=${close}>
       <p>
         Restores the specification of version ${service.previous_version}, and replaces the
-        ${" "}${plural(service.desired_tasks, "task")} step by step.
+        ${" "}${plural(service.desired_tasks, "task")} in a rolling update.
       </p>
     </${Dialog}>
   `;
@@ -297,7 +297,7 @@ const Pause = ({ service, path, close }) => html`
     run=${() => send("POST", `${path}/pause`)}>
     <p>
       ${service.updated_tasks} of ${service.desired_tasks} tasks are up to date. The others keep
-      running with the version before, until you continue or roll back.
+      running the previous version until you continue or roll back.
     </p>
   </${Dialog}>
 `;
@@ -305,7 +305,7 @@ const Pause = ({ service, path, close }) => html`
 const Continue = ({ service, path, close }) => html`
   <${Dialog} title=${`Continue the rollout of ${service.name}`} verb="Continue" close=${close}
     run=${() => send("POST", `${path}/continue`)}>
-    <p>Replaces the other ${plural(service.desired_tasks - service.updated_tasks, "task")} step by step.</p>
+    <p>Replaces the remaining ${plural(service.desired_tasks - service.updated_tasks, "task")} in a rolling update.</p>
   </${Dialog}>
 `;
 
@@ -318,8 +318,8 @@ function Drain({ node, tasks, close }) {
   return html`
     <${Dialog} title=${`Drain ${node.name}`} verb="Drain" run=${() => send("POST", path)} close=${close}>
       <p>
-        ${counts.size ? "These tasks are replaced on other workers" : "No tasks run here"}, and ${node.name} gets
-        no new ones until you activate it.
+        ${counts.size ? "These tasks are replaced on other workers" : "No tasks run here"}, and ${node.name} receives
+        no new tasks until you activate it.
       </p>
       <ul class="changes">
         ${[...counts].map(([service, count]) => html`<li><b>${service}</b> ${plural(count, "task")}</li>`)}
@@ -331,6 +331,6 @@ function Drain({ node, tasks, close }) {
 const Activate = ({ node, close }) => html`
   <${Dialog} title=${`Activate ${node.name}`} verb="Activate" close=${close}
     run=${() => send("POST", `/v1/nodes/${encodeURIComponent(node.name)}/activate`)}>
-    <p>${node.name} can get tasks again. Tasks that run elsewhere stay there.</p>
+    <p>${node.name} can receive tasks again. Tasks running on other workers are not moved back.</p>
   </${Dialog}>
 `;

@@ -51,7 +51,7 @@ export function Alerts() {
     ${list.length ? html`<${AlertList} list=${list} />` : html`<p>Nothing needs attention.</p>`}
     <section>
       <h2>Handbook</h2>
-      <p class="dim">This page sees the present state. Alerts about rates and latencies need Prometheus.</p>
+      <p class="dim">This page shows the current state only. Alerts on rates and latencies require Prometheus.</p>
       <ul class="sections">${names.map((name) => html`<li><a href=${`#/alerts/${name}`}>${name}</a></li>`)}</ul>
     </section>
   `;
@@ -67,7 +67,7 @@ export function Alert({ name }) {
     <section class="handbook">
       <h2>From the handbook</h2>
       ${blocks.map(block)}
-      <p class="note dim">Times and counts are those of the rule for Prometheus. This page does not wait for them.</p>
+      <p class="note dim">The durations and thresholds above apply to the Prometheus rule. The web UI shows a condition immediately.</p>
     </section>
   `;
 }

@@ -1,4 +1,4 @@
-// The web page of a manager.
+// The web UI of a manager.
 //
 // Reading order: `cluster.js`, the state that the page keeps current; `overview.js`, `services.js`,
 // `stacks.js`, `tasks.js`, `nodes.js`, `topics.js`, `alerts.js`, `events.js`, `what-if.js`: pages;
@@ -69,7 +69,7 @@ function App() {
   }, [page, item, state.cluster?.name]);
   if (state.needsLogin) return html`<${Login} />`;
   return html`
-    <a class="skip" href="#content" onClick=${skip}>Skip to the content</a>
+    <a class="skip" href="#content" onClick=${skip}>Skip to content</a>
     <nav aria-label="Pages">
       <a class="logo" href="#/">Seaworthy</a>
       <ul>
@@ -121,13 +121,13 @@ function Connection() {
     view = html`<span class="lost"><b>${cluster?.name}</b>: ${state.problem}${links.length > 0 && html`. Try ${links}`}</span>`;
   }
   const hint =
-    "Everybody who reaches this page can change the cluster. See: seaworthy cluster auth";
+    "Anyone who can reach this page can change the cluster. See: seaworthy cluster auth";
   return html`
     <div class="connection" role="status">
       ${view}
       ${key.get() && html`<button class="quiet" onClick=${logOut}>Log out</button>`}
       ${!key.get() && auth?.mode === "warn" && html`<button class="quiet" onClick=${askForKey}>Log in</button>`}
-      ${!key.get() && auth?.mode === "off" && html`<span class="open" title=${hint}>no login</span>`}
+      ${!key.get() && auth?.mode === "off" && html`<span class="open" title=${hint}>auth is off</span>`}
     </div>
   `;
 }
@@ -159,14 +159,14 @@ function Login() {
         ${
           isPlain &&
           html`<p class="problem">
-          This connection is not encrypted: others in the network can read the key. Managers accept
-          ${" "}<a href=${`https://${location.host}/`}>https</a> at the same port.
+          This connection is not encrypted: others on the network can read your API key. Managers accept
+          ${" "}<a href=${`https://${location.host}/`}>https</a> on the same port.
         </p>`
         }
         <button type="submit" class="primary">Log in</button>
         <p class="dim">
-          An administrator makes a key with <code>seaworthy key create NAME --grant read</code>. The
-          page keeps it until you close this tab.
+          An administrator can create a key with <code>seaworthy key create NAME --grant read</code>. The
+          browser keeps it until you close this tab.
         </p>
       </form>
     </main>

@@ -64,7 +64,7 @@ export function Charts({ service, node }) {
       <div class="charts">
         ${charts.map((chart) => html`<${Chart} ...${{ chart, points, x, marked }} onPoint=${setPointed} />`)}
       </div>
-      ${error && html`<p class="note problem">The usage cannot be read: ${error.message}</p>`}
+      ${error && html`<p class="note problem">Cannot load resource usage: ${error.message}</p>`}
       ${value?.errors.length > 0 && html`<p class="note problem">Incomplete: ${value.errors.slice(0, 3).join("; ")}.</p>`}
     </section>
   `;

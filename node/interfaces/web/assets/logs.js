@@ -72,13 +72,13 @@ export function Logs({ services }) {
   return html`
     <section class="logs">
       <div class="page">
-        <h2>Logs ${held && html`<button class="quiet" onClick=${() => setHeld(null)}>Paused: follow again</button>`}</h2>
+        <h2>Logs ${held && html`<button class="quiet" onClick=${() => setHeld(null)}>Paused: resume</button>`}</h2>
         <${Filter} value=${filter} onChange=${setFilter} label="Filter logs" />
       </div>
       <pre class="output" tabindex="0" aria-label="Logs" ref=${view} onScroll=${onScroll}>${
-        rows.length ? rows : !value ? "Loading…" : filter ? "No line matches." : "No output yet."
+        rows.length ? rows : !value ? "Loading…" : filter ? "No lines match." : "No output yet."
       }</pre>
-      ${value?.isCut && html`<p class="note dim">Only the newest ${TASKS_MAX} tasks. For all: <code>seaworthy service logs</code></p>`}
+      ${value?.isCut && html`<p class="note dim">Showing the newest ${TASKS_MAX} tasks. To see all of them, run <code>seaworthy service logs</code></p>`}
       ${[...log.failures.values()].map(({ message }) => html`<p class="note problem">${message}</p>`)}
     </section>
   `;

@@ -14,7 +14,7 @@ const labels = (node) =>
     .map(([key, value]) => (value ? `${key}=${value}` : key))
     .join(" ");
 
-/** Reserved and available processors and memory. */
+/** Reserved and available CPU and memory. */
 function resources({ worker }) {
   if (!worker) return "";
   const { capacity, reserved } = worker;

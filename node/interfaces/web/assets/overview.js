@@ -82,7 +82,7 @@ const important = (services) =>
 
 /** The mark and the sentence for the whole cluster. */
 function headline(all) {
-  if (isOutdated()) return ["wait", `No news since ${clockTime(state.currentMs)}`];
+  if (isOutdated()) return ["wait", `No updates since ${clockTime(state.currentMs)}`];
   const text = state.health.headline;
   return [all.length === 0 ? "ok" : "bad", text[0].toUpperCase() + text.slice(1)];
 }
@@ -153,7 +153,7 @@ function Workers({ workers, service }) {
   );
   if (workers.length > 0) return map;
   return html`<p class="empty">
-    No workers yet. <code>seaworthy cluster token</code> prints the token with which a worker joins.
+    No workers yet. <code>seaworthy cluster token</code> prints a join token for workers.
   </p>`;
 }
 

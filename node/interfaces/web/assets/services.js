@@ -29,7 +29,7 @@ const COLUMNS = [
   },
   { name: "Version", width: "4.5rem", cell: (one) => one.version, class: "number", wide: true },
   {
-    name: "Program",
+    name: "Image / command",
     width: "minmax(0, 2fr)",
     cell: (one) => program(one.spec),
     class: "code",
@@ -79,7 +79,7 @@ export function Service({ name }) {
       spec.stack && ["Stack", html`<a href=${`#/stacks/${encodeURIComponent(spec.stack)}`}>${spec.stack}</a>`],
       ["Version", service.version],
       ["Updated", html`<${Ago} ms=${service.updated_ms} /> ago`],
-      ["Program", html`<code>${program(spec)}</code>`],
+      ["Image / command", html`<code>${program(spec)}</code>`],
       (spec.ports?.length || spec.routes?.length) && ["Ports", html`<${Ports} spec=${spec} />`],
     ]} />
     <${Rollout} service=${service} rollout=${rollout} />
@@ -126,7 +126,7 @@ function Specification({ spec }) {
       ${
         names.length > 0 &&
         html`<button class="quiet" onClick=${() => setShowsValues(!showsValues)}>
-        ${showsValues ? "Hide values of variables" : "Show values of variables"}
+        ${showsValues ? "Hide environment values" : "Show environment values"}
       </button>`
       }
     </section>
@@ -184,12 +184,12 @@ function Explanation({ service, tasks }) {
   if (reasons.length + nodes.length === 0) return null;
   return html`
     <section class="why">
-      <h2>Why tasks wait</h2>
+      <h2>Why tasks are waiting</h2>
       ${reasons.map((line) => html`<p>${line}</p>`)}
       ${
         nodes.length > 0 &&
         html`<details>
-        <summary>What is wrong with each node</summary>
+        <summary>Reasons by node</summary>
         <ul>${nodes.slice(0, 100).map((one) => html`<li><b>${one.node}</b> ${one.reason}</li>`)}</ul>
       </details>`
       }

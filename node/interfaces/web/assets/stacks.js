@@ -171,9 +171,9 @@ const Backups = ({ schedule, scheduled, manual }) => html`
       schedule
         ? html`<${Facts} facts=${[
             ["Storage", schedule.storage],
-            ["Every", duration(schedule.interval_ms)],
-            ["Kept", schedule.keep],
-            ["Last good one", scheduled.last_good ? html`<${Ago} ms=${scheduled.last_good.ended_ms} /> ago` : "none yet"],
+            ["Interval", duration(schedule.interval_ms)],
+            ["Backups kept", schedule.keep],
+            ["Last successful", scheduled.last_good ? html`<${Ago} ms=${scheduled.last_good.ended_ms} /> ago` : "none yet"],
           ]} />`
         : html`<p class="empty">No schedule yet. Set one: <code>seaworthy backup schedule set --storage s3://BUCKET</code></p>`
     }

@@ -58,7 +58,7 @@ export function TaskTable({ tasks, of }) {
     ${
       (hidden > 0 || all) &&
       html`<button class="quiet" onClick=${() => setAll(!all)}>
-      ${all ? "Hide ended tasks" : `Show ${plural(hidden, "ended task")}`}
+      ${all ? "Hide finished tasks" : `Show ${plural(hidden, "finished task")}`}
     </button>`
     }
   `;
@@ -84,7 +84,7 @@ export function Tasks() {
 export function Task({ id }) {
   const task = state.tasks.get(Number(id));
   if (!task)
-    return html`<h1>Task ${id}</h1><p class="empty">This task does not exist any more.</p>`;
+    return html`<h1>Task ${id}</h1><p class="empty">This task no longer exists.</p>`;
   const events = state.events.filter((event) => event.task === task.id);
   const link = (kind, name) => html`<a href=${`#/${kind}/${encodeURIComponent(name)}`}>${name}</a>`;
   return html`

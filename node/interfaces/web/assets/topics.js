@@ -33,8 +33,8 @@ function readersOf(topic, groups = []) {
 
 function topicState(topic) {
   if (topic.without_leader) return { word: "unavailable", kind: "bad" };
-  if (topic.full) return { word: "refuses records", kind: "bad" };
-  if (topic.under_replicated) return { word: "lacks replicas", kind: "wait" };
+  if (topic.full) return { word: "rejecting writes", kind: "bad" };
+  if (topic.under_replicated) return { word: "under-replicated", kind: "wait" };
   return { word: "in sync", kind: "ok" };
 }
 
@@ -43,10 +43,10 @@ const number = (name, cell, wide) => ({ name, width: "6rem", cell, class: "numbe
 
 const TOPIC_COLUMNS = [
   name,
-  { name: "State", width: "8rem", cell: (one) => html`<${State} state=${topicState(one)} />` },
+  { name: "State", width: "10rem", cell: (one) => html`<${State} state=${topicState(one)} />` },
   number("Partitions", (one) => one.partitions, true),
   number("Replicas", (one) => one.replicas, true),
-  number("Largest lag", ({ readers }) => readers.length > 0 && count(Math.max(...readers.map((one) => one.lag)))),
+  number("Max lag", ({ readers }) => readers.length > 0 && count(Math.max(...readers.map((one) => one.lag)))),
   {
     name: "Consumer groups",
     width: "minmax(0, 2fr)",
@@ -74,8 +74,8 @@ const PARTITION_COLUMNS = [
 
 const LagNote = ({ groups: { value, error } }) => html`
   <p class="note ${error ? "problem" : "dim"}">
-    ${error ? `The lag cannot be read: ${error.message}` : "Lag: records after the offsets that a group has committed."}
-    ${value?.isPartial && " Some groups are missing here: see seaworthy group ls."}
+    ${error ? `Cannot load consumer lag: ${error.message}` : "Lag is the number of records after a group's committed offsets."}
+    ${value?.isPartial && " Not all groups are shown: see seaworthy group ls."}
   </p>
 `;
 

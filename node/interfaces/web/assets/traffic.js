@@ -41,7 +41,7 @@ const CALL_COLUMNS = [
     cell: ({ caller, service }) =>
       html`${caller ? serviceLink(caller) : html`<i class="dim">outside</i>`} → ${serviceLink(service)}`,
   },
-  { ...number("Calls", (one) => count(one.calls)), width: "5.5rem" },
+  { ...number("Requests", (one) => count(one.calls)), width: "5.5rem" },
   {
     ...number("Errors", (one) => html`<span class=${one.errors ? "bad" : ""}>${count(one.errors)}</span>`),
     width: "4.5rem",
@@ -49,20 +49,20 @@ const CALL_COLUMNS = [
 ];
 
 const CallTable = ({ calls }) => html`
-  <${Table} label="Calls between services" columns=${CALL_COLUMNS} items=${calls}
+  <${Table} label="Requests between services" columns=${CALL_COLUMNS} items=${calls}
     keyOf=${(one) => `${one.caller ?? ""} ${one.service}`}
-    empty="No calls yet to a published port, a route or the name of a service." />
-  ${calls.length > 0 && html`<p class="note dim">Connections, and requests to routes, since the workers started.</p>`}
+    empty="No traffic to a published port, route or service name yet." />
+  ${calls.length > 0 && html`<p class="note dim">Counts connections, and HTTP requests on routes, since the workers started.</p>`}
 `;
 
 /** The manager asks every worker for each answer. */
 const useTraffic = (path) =>
   usePoll(() => get(`${path}?consistency=local`), [path], 2_000 + 30 * state.nodes.length);
 
-const Unreadable = ({ error }) => html`<p class="note problem">The traffic cannot be read: ${error.message}</p>`;
+const Unreadable = ({ error }) => html`<p class="note problem">Cannot load traffic: ${error.message}</p>`;
 
 const Silent = ({ workers }) =>
-  workers > 0 && html`<p class="note problem">The counts of ${plural(workers, "worker")} are missing: no response.</p>`;
+  workers > 0 && html`<p class="note problem">Counts are incomplete: ${plural(workers, "worker")} did not respond.</p>`;
 
 /** The calls between all services. Of more than `max` pairs, those with most errors and calls. */
 export function Calls({ max = Infinity }) {
@@ -106,13 +106,13 @@ function Connections({ nodes }) {
     .filter((one) => one.connections + one.errors > 0);
   return html`
     <section class="traffic">
-      <h2>Connections to its tasks</h2>
+      <h2>Connections to tasks</h2>
       <${Facts} facts=${[
         ["Connections", count(sum(rows, "connections"))],
         ["Open", count(sum(rows, "open"))],
         ["Waiting", count(sum(proxies, "waiting"))],
-        ["Refused by a limit", count(sum(proxies, "refused"))],
-        ["Reached no task", count(sum(proxies, "unserved"))],
+        ["Rejected by a limit", count(sum(proxies, "refused"))],
+        ["No task reachable", count(sum(proxies, "unserved"))],
       ]} />
       <${Table} label="Connections" columns=${COLUMNS} items=${rows} empty="No connections yet."
         keyOf=${(one) => `${one.node} ${one.task}`} />

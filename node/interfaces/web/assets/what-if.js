@@ -35,7 +35,7 @@ export function WhatIf({ target }) {
   `;
   return html`
     <header class="page"><h1>What if</h1></header>
-    <p class="dim">Select a zone or a machine to see what its loss would do. Nothing is changed.</p>
+    <p class="dim">Select a zone or a machine to see what would happen if it failed. This does not change the cluster.</p>
     <div class="targets">${[...value.zones, ...value.machines].map(link)}</div>
     ${target && html`<${Effects} target=${target} />`}
     <section>
@@ -67,7 +67,7 @@ function effects(answer) {
   const line = (name, { summary }, isReduced, more) =>
     row(answer.outages.includes(name) ? "bad" : isReduced ? "wait" : "ok", name, [sentence(summary), more]);
   const move = ({ service, slot, from, to, reason }) =>
-    html`<p class="dim">${service}.${slot} on ${from}${to ? ` moves to ${to}` : ` has no other place: ${reason}`}</p>`;
+    html`<p class="dim">${service}.${slot} on ${from}${to ? ` moves to ${to}` : ` cannot be rescheduled: ${reason}`}</p>`;
   const moves = ({ name }) => answer.tasks.filter((task) => task.service === name).map(move);
   return html`
     <ul class="effects">

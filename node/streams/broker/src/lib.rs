@@ -6,9 +6,9 @@
 //! groups are in a partition of their own, whose replicas each coordinate a share of the groups.
 //!
 //! ```text
-//! produce ──▶ leader of the partition ──▶ log of its group on a majority ──▶ segment files ──▶
-//! answer topics ───▶ control group ──▶ reconcile, on every broker: open and remove groups, leader
-//! epochs ```
+//! produce ──▶ leader of the partition ──▶ log of its group on a majority ──▶ segment files ──▶ ack
+//! topics ───▶ control group ──▶ reconcile, on every broker: open and remove groups, leader epochs
+//! ```
 //!
 //! Reading order: [`control`], what a broker needs of the control group;
 //! `command`, the entries of a group; `local`, a partition on this node; `machine`

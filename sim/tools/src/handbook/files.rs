@@ -27,41 +27,41 @@ Each page has two sources. The advice is written by people, in a scenario file (
 The recorded symptom, the numbers, the timeline and the evidence come from simulated runs of the
 same scenario. `storm handbook` combines them. If a run fails, no page is written.
 
-The figures on a page are from the commit that it names. The **bounds** hold for every commit: CI
-runs each scenario with new seeds, and fails if a run exceeds one.
+The figures on a page are from the commit shown there. The **bounds** hold for every commit: CI runs
+each scenario with new seeds, and fails if a run exceeds one.
 
 ## What a run is
 
 A cluster of production nodes runs on a simulated network, simulated disks and simulated clocks. The
-nodes are compiled from the same sources as the program that you operate. Clients use the cluster
+nodes are compiled from the same sources as the binary that you operate. Clients use the cluster
 through its HTTP API while the faults of the scenario occur, at times that depend on the seed. Then
-the faults end, and the cluster must recover. Scenario and seed determine the whole run: the same
-seed gives the same run, down to the last event.
+the faults stop, and the cluster must recover. The scenario and seed determine the whole run: the
+same seed gives the same run, down to the last event.
 
 ## What a passing run means
 
-None of the checks in a page's evidence failed in any of the runs listed there. This does not mean that
-there are no bugs. These runs have the default timeouts. CI also draws random timeouts and limits, so
-that rare situations occur often.
+None of the checks in a page's evidence failed in any of the runs listed there. This does not mean
+that there are no bugs. These runs use the default timeouts. CI also randomizes timeouts and limits,
+so that rare situations occur often.
 
 ## How to read the numbers
 
 - **Median**, **99 %** and **worst** are taken over runs: half of the runs, 99 % of them, or all of
   them were at least this good. With fewer than a hundred runs, 99 % is the worst run.
 - A **bound** must hold in every run. If one run exceeds it, no page is written.
-- All times are virtual. They include time-outs, network delays and disk waits, but no CPU
-  time: on a busy machine, everything takes longer.
+- All times are virtual. They include timeouts, network delays and disk waits, but no CPU time:
+  on a busy machine, everything takes longer.
 - Times in timelines and lists of events count from the start of the cluster.
 - `n1`, `n2`, ... are nodes and `c1`, ... are clients. `node 1` is the node with the id 1, which was
   `n1` when the cluster was created.
-- The profile of a cluster sets its time-outs. An election starts after 150 to 300 ms without a leader
-  with `lan`, after 500 ms to 1 s with `edge`, and after 1 to 2 s with `wan`.
+- The profile of a cluster sets its timeouts. An election starts after 150 to 300 ms without a
+  leader with `lan`, after 500 ms to 1 s with `edge`, and after 1 to 2 s with `wan`.
 
 ## What is not simulated
 
-Slow CPUs, full memory, faulty firmware and human error. [The simulator](../../internals/simulation.md)
-lists what the simulation covers and what it does not. The [glossary](../../reference/glossary.md) explains the
-terms.
+Slow CPUs, memory exhaustion, faulty firmware and human error are not simulated.
+[The simulator](../../internals/simulation.md) lists what is and is not covered. The
+[glossary](../../reference/glossary.md) explains the terms.
 
 ## How to reproduce it
 

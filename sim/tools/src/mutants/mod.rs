@@ -6,7 +6,7 @@
 //! unit tests that reach its function, and with simulated runs of scenarios that do ([`tester`]). A
 //! mutant that survives is equivalent, or shows that a check, a scenario or a test is missing.
 //!
-//! The copy also has the faults that reviews once found, behind the same switch ([`past_bugs`]).
+//! The copy also has bugs that have been fixed, behind the same switch ([`past_bugs`]).
 //!
 //! Mutated code may do anything: kill other processes, write or delete any file. So everything runs
 //! in a sandbox ([`sandbox`]): the repository and the whole file system are read-only except for
@@ -55,7 +55,7 @@ const TABLE: &str = "table.md";
 
 #[derive(Args)]
 pub(crate) struct MutantsArgs {
-    /// Number of mutants, in equal shares from replication, keys, services and streams
+    /// Number of mutants, divided equally among replication, keys, services and streams
     #[arg(long, default_value_t = 200)]
     count: usize,
     /// Seed of the random selection
@@ -67,14 +67,15 @@ pub(crate) struct MutantsArgs {
     /// Maximum number of simulated runs per past bug
     #[arg(long, default_value_t = 60, requires = "past_bugs")]
     runs: u64,
-    /// Instead of mutants, put back the faults in sim/past-bugs.toml, and list which runs show them
+    /// Reintroduce the bugs in sim/past-bugs.toml instead of mutants, and list the runs that detect
+    /// them
     #[arg(long)]
     past_bugs: bool,
     /// Also write the table into docs/internals/mutants.md
     #[arg(long)]
     write: bool,
-    /// Folder for the copy, its builds and the results, outside of the repository; a second call
-    /// continues there, and tries the survivors with new tests and checkers
+    /// Directory outside the repository for the source copy, builds and results; running again
+    /// resumes there, and retries surviving mutants with new tests and checkers
     #[arg(long, default_value_os_t = std::env::temp_dir().join("seaworthy-mutants"))]
     dir: PathBuf,
     /// Parallel tests and runs; 0 means one per core

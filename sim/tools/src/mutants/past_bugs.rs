@@ -1,5 +1,5 @@
-//! `storm mutants --past-bugs`: puts back the faults that reviews once found, one at a time, and
-//! lists which checker shows each.
+//! `storm mutants --past-bugs`: reintroduces bugs that have been fixed, one at a time, and lists
+//! which checker detects each.
 //!
 //! Today's simulator cannot run the node of that time. So `sim/past-bugs.toml` describes each fault
 //! as edits of today's sources.
@@ -16,11 +16,11 @@ const SWITCH: &str = "PAST_BUG";
 /// The number of the first bug; those of mutants are smaller.
 const FIRST_NUMBER: u32 = 1_000_000;
 
-/// A fault that a review found.
+/// A bug that has been fixed.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PastBug {
-    /// Review and number.
+    /// Identifies the bug by area and number, such as `consensus 1`.
     pub finding: String,
     fault: String,
     /// The scenarios that should show it.

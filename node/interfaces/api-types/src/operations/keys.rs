@@ -11,7 +11,7 @@ macro_rules! keys_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Reads a key.
     GetKey: GET "/v1/kv/{*key}" -> JsonOrBytes<GetAnswer>,
         Read, Read(Key), [KEY, REVISION], [TooLarge, NotFound, Compacted, FutureRevision];
-    /// Deletes a key. It is no error if the key does not exist.
+    /// Deletes a key. Succeeds even if the key does not exist.
     DeleteKey: DELETE "/v1/kv/{*key}" -> Json<DeleteAnswer>,
         SessionWrite, Operate(Key), [KEY, IF_VERSION, IF_MOD_REVISION, IF_ABSENT, PREV],
         [PreconditionFailed];
@@ -30,14 +30,16 @@ macro_rules! keys_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Compacts the history up to and including a revision.
     Compact: POST "/v1/compact" (Json<CompactRequest>) -> Json<WriteHeader>,
         SessionWrite, Admin, [], [Compacted, FutureRevision];
-    /// Starts an import from etcd into a cluster without keys. Until it ends, no key is written.
+    /// Starts an import from etcd into a cluster without keys. Keys cannot be written until the
+    /// import finishes.
     StartKeyImport: POST "/v1/import" -> Json<WriteHeader>,
         Write, Admin, [], [Conflict];
-    /// Stages or installs imported keys. A request for neither does some of the work that the start
-    /// or the installation has left, and fails with `precondition_failed` while there is any.
+    /// Stages or installs imported keys. A request that does neither advances the work left over
+    /// from starting or installing the import, and fails with `precondition_failed` while any
+    /// remains.
     ContinueKeyImport: PUT "/v1/import" (Json<crate::kv::KeyImportRequest>) -> Json<WriteHeader>,
         IdempotentWrite, Admin, [], [Conflict, PreconditionFailed];
-    /// Gives up an import that is not installed yet.
+    /// Cancels an import that has not been installed yet.
     CancelKeyImport: DELETE "/v1/import" -> Json<WriteHeader>,
         Write, Admin, [], [Conflict];
     /// Watches keys. Streams server-sent events: `put`, `delete`, `progress`, `compacted` and
@@ -53,8 +55,8 @@ macro_rules! keys_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Revokes a lease and deletes its keys.
     RevokeLease: DELETE "/v1/leases/{id}" -> Json<WriteHeader>,
         SessionWrite, Operate, [LEASE_ID], [LeaseNotFound];
-    /// Opens a client session. Within a session, a repeated write is applied only once. The cluster
-    /// closes sessions that are not used.
+    /// Opens a client session. Within a session, a retried write is applied only once. The cluster
+    /// closes idle sessions.
     OpenSession: POST "/v1/sessions" -> Created<SessionAnswer>,
         IdempotentWrite, Operate, [], [];
     /// Closes a client session.

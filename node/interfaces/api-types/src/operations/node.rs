@@ -23,7 +23,7 @@ macro_rules! node_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns all statistics as JSON.
     ShowStats: GET "/stats" -> Json<StatsAnswer>,
         Node, Read, [], [];
-    /// Lists the latest requests to this node that took at least half a second, the newest first.
+    /// Lists recent requests to this node that took at least half a second, newest first.
     ListSlowRequests: GET "/v1/requests/slow" -> Json<SlowRequestsAnswer>,
         Node, Admin, [], [];
     /// Returns the latest lines of this node's log, which it keeps in memory.
@@ -35,8 +35,8 @@ macro_rules! node_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Samples the stacks of this node's busy threads, for `pprof`. One profile runs at a time.
     ShowCpuProfile: GET "/debug/pprof/profile" -> Pprof,
         Node, Admin, [PROFILE_SECONDS], [Conflict, ShuttingDown];
-    /// Returns the stacks that have allocated this node's memory, for `pprof`. The node must have
-    /// started with the variable `PPROF_ALLOC_SAMPLE_RATE`, such as 524288.
+    /// Returns a heap profile of this node, for `pprof`. The node must have been started with the
+    /// environment variable `PPROF_ALLOC_SAMPLE_RATE` set, for example to 524288.
     ShowHeapProfile: GET "/debug/pprof/heap" -> Pprof,
         Node, Admin, [], [Conflict, ShuttingDown];
     /// Returns this document.
@@ -70,7 +70,7 @@ macro_rules! node_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Alias of `/v1/cluster`.
     RunbookListMembers: GET "/admin/cluster/members" -> Json<ClusterAnswer>,
         Node, Read, [LINEARIZABLE], [NoLeader, NotLeader, Timeout];
-    /// Lists the partitions with a replica on a manager. There are none after its drain.
+    /// Lists the partitions with a replica on a manager. The list is empty once it is drained.
     RunbookListPartitionsOf: GET "/admin/brokers/{id}/partitions" -> Json<RunbookPartitions>,
         Node, Read, [MEMBER], [Conflict];
     /// Alias of `/v1/brokers/{id}/drain`.
@@ -92,13 +92,14 @@ macro_rules! node_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     RunbookShowPartitionHealth: GET "/admin/partitions/health" -> Json<RunbookPartitionHealth>,
         Node, Read, [], [Conflict];
 
-    /// Returns the brokers, and all topics with their settings and replicas. It is no backup.
+    /// Returns the brokers, and all topics with their settings and replicas. This is not a backup.
     RunbookExportMetadata: GET "/admin/metadata/export" -> Json<RunbookMetadata>,
         Read, Read, [], [];
-    /// Moves the replicas of a manager to others and removes it, as `/v1/cluster/members/{id}`.
+    /// Moves a manager's replicas to other managers and removes it, like
+    /// `/v1/cluster/members/{id}`.
     RunbookRemoveMember: POST "/admin/cluster/leave" (Json<RunbookLeave>) -> Json<MemberAnswer>,
         Write, Admin + Tokens, [], [NotFound, Conflict];
-    /// Makes the whole cluster read-only, until a request to `/v1/cluster/read-only` ends that.
+    /// Makes the whole cluster read-only. Use `/v1/cluster/read-only` to make it writable again.
     RunbookSetReadOnly: POST "/admin/readonly" -> Json<WriteHeader>,
         Write, Admin, [], [];
 

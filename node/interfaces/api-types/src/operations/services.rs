@@ -19,7 +19,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Dry run: shows which tasks a new or changed service would start and stop on each node.
     PlanService: POST "/v1/plan" (Json<Spec>) -> Json<PlanAnswer>,
         Read, Read(Service), [], [TooLarge, Conflict];
-    /// Dry run: fails as the first of these writes would that the cluster refuses.
+    /// Dry run: checks a list of writes, and returns the error of the first one that would fail.
     CheckChanges: POST "/v1/check" (Json<ChangesRequest>) -> Json<ReadHeader>,
         Read, Operate(Service) + SpecsOfChanges, [], [NotFound, TooLarge, Conflict, ReadOnly];
     /// Returns a service with its specification and status.
@@ -43,7 +43,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     ContinueService: POST "/v1/services/{name}/continue" -> Json<ServiceWritten>,
         Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
     /// Rolls a service back to its previous specification, or to an earlier one. It keeps its
-    /// replicas, and request limits that were set without a rollout.
+    /// replica count, and any request limits that were set without a rollout.
     RollBackService: POST "/v1/services/{name}/rollback" -> Json<ServiceWritten>,
         Write, Operate(Service) + PreviousSpec, [SERVICE, TO_VERSION, ETAG],
         [NotFound, Conflict, PreconditionFailed];
@@ -51,7 +51,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// evenly.
     RebalanceService: POST "/v1/services/{name}/rebalance" -> Json<ServiceWritten>,
         Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
-    /// Replaces all tasks of a service step by step, as a rollout does. Runs a job again.
+    /// Performs a rolling restart of a service's tasks, or runs a job again.
     RestartService: POST "/v1/services/{name}/restart" -> Json<ServiceWritten>,
         Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict, PreconditionFailed];
     /// Explains why tasks of a service are pending, moved or failed.
@@ -60,36 +60,38 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns the connections to a service by worker and task, and its requests by service.
     ShowServiceTraffic: GET "/v1/services/{name}/traffic" -> Json<TrafficAnswer>,
         Read, Read(Service), [SERVICE], [NotFound];
-    /// Makes the open breakers of a service half-open, and ends its ejections, on all workers.
+    /// Sets a service's open circuit breakers to half-open and clears its ejections, on all
+    /// workers.
     ResetServiceBreakers: POST "/v1/services/{name}/traffic/reset" -> Json<WriteHeader>,
         Write, Operate(Service), [SERVICE], [NotFound, Conflict];
-    /// Makes the open breakers of all services half-open, and ends their ejections.
+    /// Sets the open circuit breakers of all services to half-open and clears their ejections.
     ResetBreakers: POST "/v1/traffic/reset" -> Json<WriteHeader>, Write, Operate, [], [];
-    /// Returns which service calls which, as the proxies of all workers have counted it.
+    /// Returns the traffic between services, as counted by the proxies of all workers.
     ShowTraffic: GET "/v1/traffic" -> Json<CallsAnswer>,
         Read, Read, [], [];
-    /// Sets the share of a service's requests that the proxies let in.
+    /// Sets the percentage of a service's requests that the proxies admit.
     AdmitCalls: PUT "/v1/services/{name}/admitted" (Json<AdmitRequest>) -> Json<ServiceWritten>,
         Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
-    /// Raises that share to 100 percent in checked steps.
+    /// Ramps the percentage of admitted requests up to 100, with a check at each step.
     ResumeCalls: POST "/v1/services/{name}/admitted/ramp" -> Json<ServiceWritten>,
         Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
     /// Returns the degradation level and the feature switches.
     ShowSwitches: GET "/v1/switches" -> Json<SwitchesAnswer>,
         Read, Read, [], [];
-    /// Watches them. Streams server-sent events: `put` with all of them, `progress` and `error`.
+    /// Watches the degradation level and the feature switches. Streams server-sent events: `put`
+    /// with all of them, `progress` and `error`.
     WatchSwitches: GET "/v1/watch/switches" -> Events,
         Stream, Read, [CONSISTENCY, MAX_AGE_MS], [NotLeader, Timeout, TooStale];
-    /// Sets the degradation level: proxies refuse requests to services of lower classes.
+    /// Sets the degradation level: proxies reject requests to services of lower classes.
     SetDegradation: PUT "/v1/switches/degradation" (Json<DegradationRequest>) -> Json<WriteHeader>,
         Write, Admin, [], [Conflict];
     /// Switches a feature or a category on or off.
     SetFeature: PUT "/v1/switches/features" (Json<FeatureRequest>) -> Json<WriteHeader>,
         Write, Operate, [], [Conflict];
-    /// Lists the tasks of a service, including recently ended ones.
+    /// Lists the tasks of a service, including recently finished ones.
     ListServiceTasks: GET "/v1/services/{name}/tasks" -> Json<TasksAnswer>,
         Read, Read(Service), [SERVICE, LIMIT, CONTINUE, ON_NODE, IN_STATE], [NotFound];
-    /// Lists tasks, including recently ended ones.
+    /// Lists tasks, including recently finished ones.
     ListTasks: GET "/v1/tasks" -> Json<TasksAnswer>,
         Read, Read(Service), [LIMIT, CONTINUE, OF_SERVICE, ON_NODE, IN_STATE], [NotFound];
     /// Watches tasks. Streams server-sent events: `put` with a task, `delete`, `progress` and
@@ -104,20 +106,21 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns a part of a task's output, read from its worker.
     ShowTaskLogs: GET "/v1/tasks/{id}/logs" -> Json<LogsAnswer>,
         Read, Read(Service), [TASK, STREAM, TAIL, SINCE_OFFSET, SINCE_MS_AGO, TIMESTAMPS], [NotFound, Unreachable];
-    /// Starts a program in a running task. It is killed if nobody asks for its output for 30 s.
+    /// Starts a command in a running task. It is killed if its output is not polled for 30 s.
     StartExec: POST "/v1/tasks/{id}/exec" (Json<ExecRequest>) -> Json<ExecStarted>,
         Write, Operate(Service) + Exec, [TASK], [NotFound, Conflict, Unreachable];
-    /// Passes input to such a program. Repeating the request is harmless.
+    /// Sends input to a command started with exec. The request is safe to retry.
     WriteExecInput: POST "/v1/tasks/{id}/exec/{exec}" (Json<ExecInput>) -> Json<ExecInputWritten>,
         Read, Operate(Service) + Exec, [TASK, EXEC], [NotFound, Conflict, Unreachable];
-    /// Returns the next output of such a program, and finally its exit code.
+    /// Returns the next output of a command started with exec, and finally its exit code.
     ShowExec: GET "/v1/tasks/{id}/exec/{exec}" -> Json<ExecOutput>,
         Read, Operate(Service) + Exec, [TASK, EXEC, STDOUT_OFFSET, STDERR_OFFSET],
         [NotFound, Conflict, Unreachable];
     /// Returns the CPU time and memory of tasks, read from their workers.
     ShowUsage: GET "/v1/usage" -> Json<UsageAnswer>,
         Read, Read(Service), [OF_SERVICE, ON_NODE], [NotFound];
-    /// Returns what the machines use, and the last hour of a service or a node. Asks the workers.
+    /// Returns the resource usage of machines, and the last hour's history for a service or a node.
+    /// Queries the workers.
     ShowNodesUsage: GET "/v1/usage/nodes" -> Json<NodesUsageAnswer>,
         Read, Read, [OF_SERVICE, ON_NODE], [NotFound];
 
@@ -129,8 +132,8 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns a node and its tasks: the worker with this name, or else the manager.
     ShowNode: GET "/v1/nodes/{name}" -> Json<NodeAnswer>,
         Read, Read, [NODE], [NotFound];
-    /// Lists the tasks that a worker has, as the worker reports them itself. After a restore the
-    /// cluster may not know them.
+    /// Lists a worker's tasks as reported by the worker itself. After a restore, the cluster may
+    /// not know about them.
     ListWorkerTasks: GET "/v1/nodes/{name}/worker-tasks" -> Json<WorkerTasksAnswer>,
         Read, Read, [NODE], [NotFound, Conflict, Unreachable];
     /// Removes a worker that is down or has no tasks.
@@ -149,13 +152,14 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Sets and removes labels of a worker. Labels that are not in the request stay unchanged.
     LabelNode: PUT "/v1/nodes/{name}/labels" (Json<LabelsRequest>) -> Json<WriteHeader>,
         Write, Admin, [NODE], [NotFound, Conflict];
-    /// Starts to make a machine a manager. Its nodes show the progress.
+    /// Starts promoting a machine to a manager. Its nodes show the progress.
     PromoteMachine: POST "/v1/machines/{name}/promote" -> Json<WriteHeader>,
         Write, Admin + AllRights, [NODE], [NotFound, Conflict];
-    /// Starts to remove the manager of a machine. Its worker stays.
+    /// Starts removing the manager from a machine. Its worker keeps running.
     DemoteMachine: POST "/v1/machines/{name}/demote" -> Json<WriteHeader>,
         Write, Admin + Tokens, [NODE, LOSE_RECORDS], [NotFound, Conflict];
-    /// Starts to remove a machine: its worker, and its manager, which needs the right `tokens`.
+    /// Starts removing a machine's worker and manager. Removing a manager requires the `tokens`
+    /// permission.
     RemoveMachine: DELETE "/v1/machines/{name}" -> Json<WriteHeader>,
         Write, Admin + ForcedRemoval, [NODE, FORCE, LOSE_RECORDS], [NotFound, Conflict];
     /// Adds a floating IP. The machines then check it: the list shows whether it has come up.
@@ -172,17 +176,17 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns the platforms to build an image for. The digest in `image` is ignored.
     ShowPlatforms: POST "/v1/images/platforms" (Json<PlatformsRequest>) -> Json<PlatformsAnswer>,
         Read, Operate(Service), [IMAGE], [TooLarge, Conflict];
-    /// Stores an image on several workers. Repeat the request until the upload is complete.
+    /// Uploads an image to several workers. Repeat the request until the upload is complete.
     PushImage: POST "/v1/images/uploads" (Json<PushRequest>) -> Json<PushAnswer>,
         Read, Operate(Service), [IMAGE], [TooLarge, Conflict];
-    /// Sends a part of a missing layer, at most 1 MiB. Repeating the request is harmless.
+    /// Uploads a chunk of a missing layer, at most 1 MiB. The request is safe to retry.
     WriteImageLayer: PUT "/v1/images/layers" (Raw) -> Json<ArchiveWritten>,
         Read, Operate(Service), [IMAGE, LAYER, ON_NODE, FROM_OFFSET, LAST_PART],
         [TooLarge, NotFound, Conflict, Unreachable];
-    /// Returns a part of an uploaded image: of an uncompressed layer, or else of its configuration.
+    /// Returns a chunk of an uploaded image's uncompressed layer, or of its configuration.
     ReadImage: GET "/v1/images/layers" -> Json<ImagePart>,
         Read, Operate(Service), [IMAGE, LAYER, FROM_OFFSET], [NotFound, Conflict, Unreachable];
-    /// Deletes the images that no task, rollback or failover needs. Repeating it is harmless.
+    /// Deletes the images that no task, rollback or failover needs. The request is safe to retry.
     PruneImages: POST "/v1/images/prune" -> Json<PruneAnswer>,
         Read, Admin, [ON_NODE], [NotFound, Conflict];
     /// Creates a volume on a given node, or on the node of its first task.
@@ -194,30 +198,30 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns a volume, its node, and the services and tasks that use it.
     ShowVolume: GET "/v1/volumes/{name}" -> Json<VolumeAnswer>,
         Read, Read(Volume), [VOLUME], [NotFound];
-    /// Begins to move a volume, and those joined with it. Their tasks stop meanwhile.
+    /// Starts moving a volume, and those that must stay with it. Their tasks stop during the move.
     MoveVolume: POST "/v1/volumes/{name}/move" (Json<MoveRequest>) -> Json<MoveStarted>,
         Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
-    /// Begins to copy a volume into a replicated or a local one. Its tasks stop meanwhile.
+    /// Starts converting a volume to a replicated or a local one. Its tasks stop during the copy.
     ConvertVolume: POST "/v1/volumes/{name}/convert" (Json<ConvertVolumeRequest>)
         -> Json<WriteHeader>, Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
-    /// Continues a volume from its last replica, after the others were removed or wiped.
+    /// Recovers a volume from its last replica, after the others were removed or wiped.
     PromoteVolume: POST "/v1/volumes/{name}/promote" (Json<PromoteVolumeRequest>)
         -> Json<WriteHeader>, Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
-    /// Begins a crash-consistent export of a volume as a tar archive.
+    /// Starts a crash-consistent export of a volume as a tar archive.
     StartExport: POST "/v1/volumes/{name}/exports" -> Json<ArchiveStarted>,
         Read, Operate(Volume), [VOLUME, WITH_EXPORT, MAX_PAUSE_MS, DUMP],
         [NotFound, Conflict, Unreachable];
-    /// Returns the next part of that archive, or the last one again.
+    /// Returns the next chunk of an export, or repeats the previous one.
     ReadExport: GET "/v1/volumes/{name}/exports/{id}" -> Json<ArchivePart>,
         Read, Operate(Volume), [VOLUME, ARCHIVE, FROM_OFFSET], [NotFound, Conflict, Unreachable];
-    /// Begins to replace the files of a volume by those of a tar archive, or to create it.
+    /// Starts importing a tar archive, which replaces the files of a volume or creates the volume.
     StartImport: POST "/v1/volumes/{name}/imports" (Json<ImportRequest>) -> Json<ArchiveStarted>,
         Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
-    /// Sends the next part of that archive, at most 1 MiB. Repeating the request is harmless.
+    /// Uploads the next chunk of an import, at most 1 MiB. The request is safe to retry.
     WriteImport: PUT "/v1/volumes/{name}/imports/{id}" (Raw) -> Json<ArchiveWritten>,
         Read, Operate(Volume), [VOLUME, ARCHIVE, FROM_OFFSET, LAST_PART],
         [TooLarge, NotFound, Conflict, Unreachable];
-    /// Gives a move or an import up. The volume stays as it was.
+    /// Cancels a move or an import. The volume is left unchanged.
     CancelTransfer: POST "/v1/volumes/{name}/transfers/{id}/cancel" -> Json<WriteHeader>,
         Write, Operate(Volume), [VOLUME, ARCHIVE], [NotFound, Conflict];
     /// Removes an unused volume. Its node deletes the files as soon as it is ready.
@@ -235,7 +239,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Sets a new value for a secret. Only tasks assigned afterwards receive it.
     UpdateSecret: PUT "/v1/secrets/{name}" (Json<SecretValue>) -> Json<SecretWritten>,
         Write, Operate(Secret), [SECRET], [NotFound, Conflict];
-    /// Tells whether a secret has this value.
+    /// Checks whether a secret has the given value.
     CompareSecret: POST "/v1/secrets/{name}/compare" (Json<SecretValue>) -> Json<SecretCompared>,
         Read, Operate(Secret) + SecretValue, [SECRET], [NotFound];
     /// Removes a secret that no service uses.
@@ -253,20 +257,20 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns whether requests need permissions.
     ShowAuth: GET "/v1/auth" -> Json<AuthAnswer>,
         Read, Read, [], [];
-    /// Sets whether requests need permissions. Requests without them are logged if the mode is
-    /// `warn`, and refused if it is `required`.
+    /// Sets whether requests need permissions. Unauthorized requests are logged if the mode is
+    /// `warn`, and rejected if it is `required`.
     SetAuth: PUT "/v1/auth" (Json<AuthRequest>) -> Json<WriteHeader>,
         Write, Admin + AllRights, [], [Conflict];
-    /// Replaces the key that encrypts secrets, and the certificate authority. Nothing stops
-    /// meanwhile. Nodes get new certificates within minutes.
+    /// Rotates the CA and the key that encrypts secrets, without downtime. Nodes get new
+    /// certificates within minutes.
     RotateKeys: POST "/v1/auth/rotate" (Optional<KeysRequest>) -> Json<WriteHeader>,
         Write, Admin + AllRights, [], [Conflict];
-    /// Returns a short-lived JSON Web Token with the permissions of the caller's API key. Every API
-    /// key may do this.
+    /// Returns a short-lived JSON Web Token with the permissions of the caller's API key. Any API
+    /// key may request one.
     IssueSignedToken: POST "/v1/auth/token" (Optional<SignedTokenRequest>) -> Json<SignedTokenIssued>,
         Node, Read, [], [Conflict, Timeout, TooStale, ReadOnly, ShuttingDown, Poisoned];
-    /// Returns a client certificate with the permissions of the caller's API key. Every API key may
-    /// do this.
+    /// Returns a client certificate with the permissions of the caller's API key. Any API key may
+    /// request one.
     IssueCertificate: POST "/v1/auth/certificate" (Json<CertificateRequest>) -> Json<CertificateIssued>,
         Node, Read, [], [Conflict, Timeout, TooStale, ReadOnly, ShuttingDown, Poisoned];
     /// Creates an API key. Only this response contains the key itself.
@@ -275,7 +279,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Lists API keys by id, without the keys themselves.
     ListApiKeys: GET "/v1/api-keys" -> Json<ApiKeysAnswer>,
         Read, Admin, [LIMIT, CONTINUE], [];
-    /// Gives an API key a new secret. Only this response contains the key itself.
+    /// Rotates the secret of an API key. Only this response contains the key itself.
     RotateApiKey: POST "/v1/api-keys/{id}/rotate" (Optional<RotateRequest>) -> Json<ApiKeyCreated>,
         Write, Admin + Tokens, [API_KEY], [NotFound, Conflict];
     /// Revokes an API key.
@@ -292,7 +296,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Lists the newest entries of the audit log, or the next ones after a log entry, oldest first.
     ListAudit: GET "/v1/audit" -> Json<EventsAnswer>,
         Read, Admin, [AFTER_EVENT, OF_SERVICE, ON_NODE, EVENTS_LIMIT], [];
-    /// Streams the audit log, as `/v1/events/follow` streams events.
+    /// Streams the audit log, in the same format as `/v1/events/follow`.
     FollowAudit: GET "/v1/audit/follow" -> Events,
         Stream, Admin, [AFTER_EVENT, OF_SERVICE, ON_NODE, LAST_EVENT_ID], [];
 } } }

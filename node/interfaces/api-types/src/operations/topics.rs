@@ -16,24 +16,25 @@ macro_rules! topics_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Changes settings of a topic. Settings that are not in the request stay unchanged.
     SetTopic: PUT "/v1/topics/{name}/settings" (Json<SettingsRequest>) -> Json<SettingsAnswer>,
         Write, Operate(Topic), [TOPIC], [NotFound, Conflict];
-    /// Adds partitions to a topic. New records of a key may then go to another partition than the
-    /// ones before.
+    /// Adds partitions to a topic. New records with a given key may then go to a different
+    /// partition than earlier ones.
     AddPartitions: POST "/v1/topics/{name}/partitions" (Json<PartitionsRequest>) -> Json<TopicInfo>,
         Write, Operate(Topic), [TOPIC], [NotFound, Conflict];
-    /// Starts to rebuild the partitions of a topic that have only one replica left, because the
-    /// managers with the others were removed. Acknowledged records that it lacks are lost.
+    /// Starts rebuilding the partitions of a topic that have only one replica left, because the
+    /// managers with the others were removed. Acknowledged records missing from that replica are
+    /// lost.
     RebuildTopic: POST "/v1/topics/{name}/rebuild" -> Json<WriteHeader>,
         Write, Operate(Topic), [TOPIC, LOSE_RECORDS], [NotFound, Conflict];
-    /// Deletes a topic with its records, and the offsets that consumer groups have in it.
+    /// Deletes a topic, its records, and its consumer group offsets.
     DeleteTopic: DELETE "/v1/topics/{name}" -> Json<RemovedAnswer>,
         Write, Operate(Topic), [TOPIC], [NotFound, Conflict];
-    /// Writes records to one partition of a topic: all of them or none.
+    /// Atomically writes records to one partition of a topic.
     ProduceRecords: POST "/v1/topics/{name}/records" (Json<ProduceRequest>) -> Json<ProducedAnswer>,
         PartitionWrite, Operate(Topic), [TOPIC], [NotFound, Conflict];
-    /// Returns a partition, and on request the offset for a time.
+    /// Returns a partition, and optionally the offset for a timestamp.
     ShowPartition: GET "/v1/topics/{name}/partitions/{partition}" -> Json<PartitionAnswer>,
         PartitionRead, Read(Topic), [TOPIC, PARTITION, AT_TIME], [NotFound, Conflict];
-    /// Reads records of a partition, from an offset or a time.
+    /// Reads records from a partition, starting at an offset or a timestamp.
     ReadRecords: GET "/v1/topics/{name}/partitions/{partition}/records" -> Json<RecordsAnswer>,
         PartitionRead, Read(Topic),
         [TOPIC, PARTITION, RECORD_OFFSET, AT_TIME, RECORDS_LIMIT, RECORDS_WAIT_MS],
@@ -44,16 +45,16 @@ macro_rules! topics_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns the rebalance in progress.
     ShowRebalance: GET "/v1/brokers/rebalance" -> Json<RebalanceAnswer>,
         Read, Read, [], [];
-    /// Starts to even out replicas and leaders over zones and brokers.
+    /// Starts rebalancing replicas and leaders across zones and brokers.
     StartRebalance: POST "/v1/brokers/rebalance" (Optional<RebalanceRequest>) -> Json<RebalanceAnswer>,
         Write, Admin, [], [Conflict];
-    /// Ends the rebalance in progress. It is no error if there is none.
+    /// Cancels the rebalance in progress. Succeeds even if there is none.
     CancelRebalance: DELETE "/v1/brokers/rebalance" -> Json<WriteHeader>,
         Write, Admin, [], [];
-    /// Moves all replicas away from a broker and gives it no new ones. It stays a member.
+    /// Moves all replicas away from a broker and assigns it no new ones. It remains a member.
     DrainBroker: POST "/v1/brokers/{id}/drain" -> Json<WriteHeader>,
         Write, Admin, [MEMBER], [NotFound, Conflict];
-    /// Lets a drained broker get replicas again.
+    /// Lets a drained broker receive replicas again.
     ActivateBroker: POST "/v1/brokers/{id}/activate" -> Json<WriteHeader>,
         Write, Admin, [MEMBER], [NotFound];
     /// Returns the quotas of Kafka clients.
