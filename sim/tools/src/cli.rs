@@ -35,9 +35,9 @@ Examples:
   storm rehearse compose.yaml --machines machines.toml
   seaworthy cluster export > cluster.toml && storm rehearse cluster.toml
 
-Files to try are in /usr/share/seaworthy/example, or src-bin/example of a checkout.";
+Example files are in /usr/share/seaworthy/example, or in src-bin/example in a source checkout.";
 
-/// See what outages do to a Seaworthy cluster, in a simulation on this machine
+/// Simulate outages of a Seaworthy cluster on this machine
 #[derive(Parser)]
 #[command(name = "storm", version, after_help = EXAMPLES)]
 struct Storm {
@@ -47,27 +47,29 @@ struct Storm {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Put your own cluster through outages, and measure what they do to its services
+    /// Simulate outages of your own cluster, and measure their impact on its services
     Rehearse(Box<RehearseArgs>),
-    /// Run many seeds over the scenarios; exit code 1 if a run fails
+    /// Run the scenarios with many seeds; exit code 1 if a run fails
     Run(RunArgs),
-    /// Search for some minutes, and save a shrunk plan of each cause; exit code 1 if a run fails
+    /// Search for failures for a given time, and save a shrunk plan for each cause; exit code 1 if
+    /// a run fails
     Explore(ExploreArgs),
-    /// Combine the reports of shards; exit code 1 if a run failed, is missing or appears twice
+    /// Merge shard reports; exit code 1 if a run failed, is missing or appears twice
     Merge(MergeArgs),
-    /// Run one seed again and print its events, or write them as a page (--html)
+    /// Replay one seed and print its events, or write them as an HTML page (--html)
     Replay(ReplayArgs),
     /// Print the plan of a seed as JSON: cluster, clients, and faults with their times
     Plan(PlanArgs),
-    /// Find the smallest plan that fails like this seed or plan; exit code 1 if that fails
+    /// Shrink a failing seed or plan to the smallest plan with the same failure; exit code 1 if
+    /// shrinking fails
     Shrink(ShrinkArgs),
-    /// Write a regression scenario from a failing plan; it fails in at least 1 of 20 seeds
+    /// Save a failing plan as a regression scenario that fails for at least 1 in 20 seeds
     Save(SaveArgs),
-    /// Write a scenario template to edit; run it with `storm run --file`
+    /// Create a scenario file from a template; run it with `storm run --file`
     New(NewArgs),
     /// Run each seed twice, in separate processes, and compare the traces
     Determinism(SweepArgs),
-    /// List the functions of the node that no run reached; exit code 1 if a run fails
+    /// List the node's functions that no run reached; exit code 1 if a run fails
     Coverage(CoverageArgs),
     /// Update the operator's handbook from the scenarios, or check that it is up to date
     Handbook(HandbookArgs),
@@ -75,7 +77,7 @@ enum Command {
     Metrics(MetricsArgs),
     /// List the scenarios, with their number of runs in a sweep of 10000
     List(ListArgs),
-    /// Change the node's code, one mutant at a time, and check that a test or run fails
+    /// Run mutation tests: check that a test or run fails for each mutant of the node's code
     Mutants(MutantsArgs),
     /// Plant known bugs in the nodes and check that they are found; exit code 1 if one is missed
     Planted(crate::planted::command::PlantedArgs),
@@ -83,7 +85,7 @@ enum Command {
 
 #[derive(Args)]
 struct ListArgs {
-    /// List the measures for `[[expect]]` instead of the scenarios
+    /// List the measures available to `[[expect]]` instead of the scenarios
     #[arg(long)]
     measures: bool,
 }

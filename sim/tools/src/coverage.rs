@@ -35,7 +35,7 @@ const CALL_BYTES: usize = 5;
 pub(crate) struct CoverageArgs {
     #[command(flatten)]
     sweep: SweepArgs,
-    /// Report only this crate of the node, such as wal (repeatable)
+    /// Report only this crate of the node, such as wal; repeatable
     #[arg(long = "crate", value_name = "NAME")]
     crates: Vec<String>,
     /// Also list the unreached lines of functions that were reached

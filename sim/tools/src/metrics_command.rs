@@ -26,10 +26,10 @@ pub(crate) struct MetricsArgs {
     /// Seed to run
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// File with the alert rules to test; other metrics than theirs are left out
+    /// File containing the alert rules to test; metrics that they do not use are omitted
     #[arg(long, value_name = "FILE")]
     rules: PathBuf,
-    /// File for the unit test; run it with `promtool test rules FILE`
+    /// Output file for the unit test; run it with `promtool test rules FILE`
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
 }

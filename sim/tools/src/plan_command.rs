@@ -64,7 +64,7 @@ pub(crate) struct PlanArgs {
     #[arg(long, value_name = "FILE")]
     #[arg(conflicts_with_all = ["scenario", "file", "seed", "bug"])]
     plan: Option<PathBuf>,
-    /// Add a branch: from this virtual time on, the run gets other random numbers (repeatable)
+    /// Add a branch: from this virtual time on, the run uses different random numbers; repeatable
     #[arg(long, value_name = "SECONDS:SALT", value_parser = parse_branch)]
     branch: Vec<Branch>,
     /// Plant this bug in the nodes (see `storm planted --list`)
@@ -76,7 +76,7 @@ pub(crate) struct PlanArgs {
 pub(crate) struct ShrinkArgs {
     #[command(flatten)]
     plan: PlanArgs,
-    /// File for the smallest plan
+    /// Output file for the smallest plan
     #[arg(long, default_value = "plan.json")]
     out: PathBuf,
     /// Maximum number of runs to try

@@ -37,12 +37,12 @@ pub(crate) struct ReplayArgs {
     /// Level of detail
     #[arg(long, value_enum, default_value_t = DetailLevel::Story)]
     level: DetailLevel,
-    /// Write the run as one self-contained page [default: replay.html]
+    /// Write the run as a self-contained HTML page [default: replay.html]
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "replay.html")]
     #[arg(conflicts_with_all = ["until", "grep", "level"])]
     html: Option<PathBuf>,
-    /// If the run fails, find when that became inevitable, with N branches at each of up to 15
-    /// times [default: 12 with --html, else 0]
+    /// If the run fails, find when the failure became inevitable, by trying N branches at each of
+    /// up to 15 points in time [default: 12 with --html, otherwise 0]
     #[arg(long, value_name = "N")]
     branches: Option<u32>,
 }

@@ -12,37 +12,37 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Input {
-    /// The output of `seaworthy cluster export`, or a Compose file and those that override it
+    /// Output of `seaworthy cluster export`, or a Compose file followed by its override files
     /// [default: compose.yaml and compose.override.yaml]
     #[arg(value_name = "FILE")]
     pub files: Vec<String>,
-    /// Machines for the Compose file: a number, a file that describes them, or an export
-    /// [default: 3]
+    /// Machines to run the Compose file on: a count, a file that describes them, or a cluster
+    /// export [default: 3]
     #[arg(long, value_name = "COUNT|FILE")]
     pub machines: Option<String>,
-    /// Spread the machines over so many zones: a, b, c, ...
+    /// Number of zones to spread the machines over, named a, b, c, ...
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=26))]
     pub zones: Option<u8>,
-    /// So many of the machines are also managers [default: 3; 1 of fewer machines]
+    /// Number of machines that are also managers [default: 3, or 1 with fewer than 3 machines]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..))]
     pub managers: Option<u8>,
-    /// CPUs of each machine [default: 4]
+    /// Number of CPUs per machine [default: 4]
     #[arg(long, value_name = "COUNT", value_parser = units::cpu)]
     pub cpus: Option<u64>,
-    /// Memory of each machine [default: 16GiB]
+    /// Memory per machine [default: 16GiB]
     #[arg(long, value_name = "BYTES", value_parser = units::bytes)]
     pub memory: Option<u64>,
-    /// Clients enter through a floating IP [default: as in the export]
+    /// Send client traffic through a floating IP [default: as in the export]
     #[arg(long, conflicts_with = "load_balancer")]
     pub floating_ip: bool,
-    /// Clients enter through a load balancer that detects a dead machine in this time
+    /// Send client traffic through a load balancer that takes this long to detect a dead machine
     #[arg(long, value_name = "TIME", value_parser = units::time_ms)]
     pub load_balancer: Option<u64>,
     /// Replicate volumes, as `seaworthy apply --replicate-volumes` does
     #[arg(long)]
     pub replicate_volumes: bool,
-    /// How long a service takes to start, such as web=8s; without a name, all others
-    /// [default: as measured in the export, or 2s, and 3s with a volume]
+    /// Startup time of a service, such as web=8s; without a name, it applies to all other services
+    /// [default: as measured in the export; otherwise 2s, or 3s with a volume]
     #[arg(long, value_name = "[SERVICE=]TIME", value_delimiter = ',', value_parser = start_time)]
     pub start_time: Vec<(Option<String>, u64)>,
     /// If the image of this service cannot be read, assume that it adds no VOLUME or HEALTHCHECK
@@ -51,10 +51,10 @@ pub struct Input {
     /// Name of the stack [default: `name` in the Compose file, or the name of its directory]
     #[arg(long, short = 'p', value_name = "NAME")]
     pub name: Option<String>,
-    /// Also take the services of this profile of the Compose file
+    /// Enable a Compose profile; repeatable
     #[arg(long, value_name = "NAME")]
     pub profile: Vec<String>,
-    /// File with the values of variables [default: .env beside the Compose file]
+    /// File of variables for interpolation [default: .env next to the Compose file]
     #[arg(long, value_name = "FILE")]
     pub env_file: Vec<String>,
 }

@@ -28,11 +28,11 @@ const GLOBAL_HEADING: &str = "Global options";
 
 const AFTER_HELP: &str = "\
 Examples:
-  seaworthy dev --workers 2                a cluster for trying things, on this machine
-  sudo seaworthy init --systemd            a real one; prints the command for further machines
-  seaworthy apply -f compose.yaml --wait   run a Compose file
-  seaworthy ps                             the tasks, and where they run
-  seaworthy logs shop -f                   the output of a service or a stack
+  seaworthy dev --workers 2                run a development cluster on this machine
+  sudo seaworthy init --systemd            create a production cluster, and print the join command
+  seaworthy apply -f compose.yaml --wait   deploy a Compose file
+  seaworthy ps                             list tasks and where they run
+  seaworthy logs shop -f                   follow the logs of a service or stack
   seaworthy service create web --image nginx --replicas 3 -p 8080:80
   seaworthy cluster health
 
@@ -66,7 +66,7 @@ pub struct Global {
     /// `seaworthy dev`]
     #[arg(long, global = true, value_delimiter = ',', value_name = "URL,...", help_heading = GLOBAL_HEADING)]
     pub endpoints: Vec<String>,
-    /// Context to use [default: the current one]
+    /// Context to use [default: the current context]
     #[arg(long, global = true, value_name = "NAME", help_heading = GLOBAL_HEADING)]
     pub context: Option<String>,
     /// Output format: table (default) or json [env: SEAWORTHY_OUTPUT]
@@ -88,25 +88,26 @@ pub enum Output {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
-    /// Create a cluster on this machine, and print the command that adds others
+    /// Create a cluster on this machine, and print the join command for other machines
     #[command(after_help = "\
 Examples:
   sudo seaworthy init --systemd
   sudo seaworthy init --address 10.0.0.1 -- --label zone=north
 
-The machine becomes a manager and runs tasks. The cluster requires authentication; the user of this
-command gets a context with an API key. Run the command again to start the machine again.")]
+The machine becomes a manager and also runs tasks. The cluster requires authentication, so the user
+who runs this command gets a context with an API key. To restart the machine, run the command
+again.")]
     Init(Box<daemons::machine::Machine>),
-    /// Add this machine to a cluster
+    /// Join this machine to a cluster
     #[command(after_help = "\
-`seaworthy cluster invite` on a manager prints the whole command. The machine runs tasks. The second
-and third are also managers, which vote as soon as there are three. Run the command again, also
-without manager and invitation, to start the machine again.")]
+To get the full command, run `seaworthy cluster invite` on a manager. Every machine runs tasks. The
+second and third machines also become managers, which start voting once there are three. To restart
+the machine, run the command again; the manager and invitation are then optional.")]
     Join(Box<daemons::machine::Join>),
     /// Remove this machine from its cluster
     #[command(after_help = "\
-As `seaworthy node rm`, but needs no API key. Tasks and partition replicas move away first. Then
-Seaworthy stops on this machine, and does not start after a reboot.")]
+Works like `seaworthy node rm`, but needs no API key. Tasks and partition replicas are moved off the
+machine first. Seaworthy then stops on this machine, and no longer starts at boot.")]
     Leave(daemons::machine::Leave),
     /// Run a development cluster on this machine
     #[command(
@@ -128,56 +129,56 @@ Signals:
     /// Manage services
     #[command(subcommand)]
     Service(services::args::Service),
-    /// Run a Compose file: create, change and remove services until its stack matches
+    /// Deploy or update a stack from a Compose file
     Apply(stacks::args::ApplyStack),
-    /// Manage stacks: the services of one Compose file
+    /// Manage stacks (the services of a Compose file)
     #[command(subcommand)]
     Stack(stacks::args::Stack),
-    /// Show the processor time and memory that tasks use
+    /// Show the CPU and memory usage of tasks
     Top(services::args::Top),
-    /// Switch features of services on and off
+    /// Manage the feature flags of services
     #[command(subcommand)]
     Feature(traffic::args::Feature),
-    /// Manage nodes: managers and workers
+    /// Manage nodes (managers and workers)
     #[command(subcommand)]
     Node(workers::args::Node),
     /// Manage volumes
     #[command(subcommand)]
     Volume(workers::args::Volume),
-    /// Upload, list and prune images
+    /// Manage images
     #[command(subcommand)]
     Image(workers::image::Image),
     /// Manage secrets
     #[command(subcommand)]
     Secret(secret::args::Secret),
-    /// Give the cluster an address that moves to a healthy machine
+    /// Manage floating IPs, which fail over to a healthy machine
     #[command(subcommand)]
     FloatingIp(crate::traffic::floating_ip::FloatingIp),
-    /// Get notified when the cluster needs attention
+    /// Manage webhooks for health notifications
     #[command(subcommand)]
     Webhook(cluster::webhook::Webhook),
-    /// Manage topics; write and read their records
+    /// Manage topics, and produce and consume records
     #[command(subcommand)]
     Topic(topics::args::Topic),
     /// Manage consumer groups, and show their lag
     #[command(subcommand)]
     Group(topics::args::Group),
-    /// List and drain brokers; rebalance their partitions
+    /// List, drain and rebalance brokers
     #[command(subcommand)]
     Broker(topics::args::Broker),
-    /// Manage quotas of Kafka clients
+    /// Manage Kafka client quotas
     #[command(subcommand)]
     Quota(topics::args::Quota),
     /// Manage API keys
     #[command(subcommand)]
     Key(access::args::Key),
-    /// Manage contexts: names for clusters, with their endpoints and credentials
+    /// Manage contexts (saved endpoints and credentials of clusters)
     #[command(subcommand)]
     Context(access::args::Contexts),
-    /// Back up the cluster, and restore it
+    /// Back up and restore the cluster
     #[command(subcommand)]
     Backup(backups::args::Backup),
-    /// Run a standby cluster, and fail over to it
+    /// Manage standby clusters and site failover
     #[command(subcommand)]
     Site(sites::args::Site),
     /// Show events of services, tasks, nodes and volumes
@@ -186,7 +187,7 @@ Examples:
   seaworthy events --service web
   seaworthy events --follow --output json")]
     Events(services::args::Events),
-    /// Read, write and watch keys
+    /// Read, write and watch keys in the key-value store
     #[command(subcommand)]
     Kv(keys::args::Kv),
     /// Manage leases
@@ -195,7 +196,7 @@ Examples:
     /// Manage the cluster and its members
     #[command(subcommand)]
     Cluster(cluster::args::Cluster),
-    /// Check and show the configuration of a manager
+    /// Validate and show the configuration of a manager
     #[command(subcommand)]
     Config(daemons::args::Config),
     /// Run a worker
@@ -213,20 +214,20 @@ Without --rate, each client sends its next request after the last response (clos
     /// Inspect the data of a stopped node
     #[command(subcommand)]
     Debug(Debug),
-    /// Print a shell completion script
+    /// Generate a shell completion script
     #[command(
         after_help = "Example:\n  seaworthy completion bash > /etc/bash_completion.d/seaworthy"
     )]
     Completion {
-        /// Shell
+        /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
-    /// Write the manual pages of all commands
+    /// Generate man pages for all commands
     #[command(
         after_help = "Example:\n  seaworthy man ~/.local/share/man/man1 && man seaworthy-kv-put"
     )]
     Man {
-        /// Existing directory for the pages
+        /// Output directory, which must exist
         #[arg(value_name = "DIR")]
         dir: String,
     },
@@ -236,13 +237,13 @@ Without --rate, each client sends its next request after the last response (clos
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Debug {
-    /// Show the write-ahead log, read-only; exit code 7 if it is damaged
+    /// Inspect the write-ahead log without modifying it; exit code 7 if it is corrupt
     Wal {
         /// Data directory of a stopped node
         #[arg(value_name = "DIR")]
         dir: String,
     },
-    /// Write a replica of a volume as a plain ext4 image; exit code 7 if blocks are corrupt
+    /// Export a volume replica as a plain ext4 image; exit code 7 if blocks are corrupt
     VolumeImage(VolumeImage),
 }
 
@@ -254,7 +255,7 @@ pub struct VolumeImage {
     /// Name of the replicated volume
     #[arg(value_name = "VOLUME")]
     pub volume: String,
-    /// File to create
+    /// Image file to create
     #[arg(value_name = "FILE")]
     pub file: String,
 }

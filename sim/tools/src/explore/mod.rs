@@ -28,25 +28,25 @@ const SHRUNK_MAX: usize = 10;
 
 #[derive(Args)]
 pub(crate) struct ExploreArgs {
-    /// Real time in which runs start; shrinking comes after it
+    /// Wall-clock minutes during which new runs start; shrinking takes additional time
     #[arg(long, value_name = "N", default_value = "10", value_parser = parse_minutes)]
     minutes: Duration,
-    /// Search only in this scenario (repeatable) [default: all, divided as in a sweep]
+    /// Search only this scenario; repeatable [default: all, weighted as in a sweep]
     #[arg(long, value_name = "NAME")]
     scenario: Vec<String>,
-    /// Search in the scenario in this file
+    /// Search the scenario in this file
     #[arg(long, value_name = "FILE", conflicts_with = "scenario")]
     file: Option<PathBuf>,
     /// Plant this bug, to see what a finding looks like (see `storm planted --list`)
     #[arg(long)]
     bug: Option<String>,
-    /// First seed of each scenario [default: from the clock, so new for each search]
+    /// First seed of each scenario [default: derived from the clock, so different for each search]
     #[arg(long, value_name = "SEED")]
     first_seed: Option<u64>,
-    /// Folder for the failing plans
+    /// Output directory for failing plans
     #[arg(long, value_name = "DIR", default_value = "failures")]
     out: PathBuf,
-    /// Most runs to shrink the plan of one cause
+    /// Maximum number of runs for shrinking the plan of each cause
     #[arg(long, value_name = "RUNS", default_value_t = 150)]
     shrink: u64,
     /// Parallel runs; 0 means one per core

@@ -27,20 +27,20 @@ const SCRIPT_MS: u64 = 30_000;
 
 #[derive(Args)]
 pub struct HandbookArgs {
-    /// Measure the pages again. Otherwise only those are measured that lack figures
+    /// Measure pages again [default: measure only pages that have no figures]
     #[arg(long, conflicts_with = "check")]
     measure: bool,
-    /// Measure only the pages of these scenarios (repeatable)
+    /// Measure only the page of this scenario; repeatable
     #[arg(long = "scenario", value_name = "NAME", conflicts_with = "check")]
     scenarios: Vec<String>,
     /// Runs per page, from seed 1 [default: up to 16; 200 for each time of a short scenario]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=PAGE_SEED_MAX))]
     seeds: Option<u64>,
-    /// Folder of the handbook
+    /// Handbook directory
     #[arg(long, default_value = "docs/operate/handbook")]
     out: PathBuf,
-    /// Write and run nothing; list the pages whose texts differ from their scenario files, exit
-    /// code 1 if there are any
+    /// Only list the pages whose text differs from their scenario files; exit code 1 if there are
+    /// any
     #[arg(long)]
     check: bool,
     /// Parallel runs; 0 means one per core

@@ -28,19 +28,19 @@ const SHRUNK_STEPS_MAX: usize = 20;
 pub struct PlantedArgs {
     #[command(subcommand)]
     tell: Option<PlantedCommand>,
-    /// Maximum number of runs per bug; after that it counts as missed
+    /// Maximum number of runs per bug before it counts as missed
     #[arg(long, value_name = "N", default_value_t = 2_000)]
     seeds_max: usize,
     /// First seed of the sweep [default: the one that CI uses]
     #[arg(long, value_name = "SEED")]
     first_seed: Option<u64>,
-    /// Search only for this bug (repeatable)
+    /// Search only for this bug; repeatable
     #[arg(long)]
     bug: Vec<String>,
-    /// Search with the scenario in this file instead, to see what it would find
+    /// Search with the scenario in this file instead, to see which bugs it finds
     #[arg(long, value_name = "FILE", conflicts_with = "shrink")]
     file: Option<PathBuf>,
-    /// Also shrink each failing plan, with this many tries; at most 20 steps may remain
+    /// Also shrink each failing plan, using up to this many runs; at most 20 steps may remain
     #[arg(long, value_name = "RUNS")]
     shrink: Option<u64>,
     /// List the bugs and how they are injected

@@ -34,20 +34,20 @@ pub(crate) struct RehearseArgs {
     input: Input,
     #[command(flatten)]
     options: Options,
-    /// A known risk to which no limit applies: service/NAME, topic/NAME, managers, entrance,
-    /// MACHINE or zone=NAME; can be repeated
+    /// Accept a known risk, so that no limit applies to it: service/NAME, topic/NAME, managers,
+    /// entrance, MACHINE or zone=NAME; repeatable
     #[arg(long, value_name = "NAME")]
     accept: Vec<String>,
-    /// Write the advice as a new Compose override file, and rehearse again with it
+    /// Write the advice to a new Compose override file, and rehearse again with it
     #[arg(long, value_name = "FILE")]
     write_override: Option<String>,
-    /// Where to write the page [default: rehearsal.html, or replay.html]
+    /// Output file for the HTML report [default: rehearsal.html, or replay.html with --replay]
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
     /// Also write the result as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Make only the run of one --outage with this seed, and write it as a replay page
+    /// Run a single --outage with this seed, and write it as a replay page
     #[arg(long, value_name = "SEED", requires = "outage")]
     #[arg(conflicts_with_all = ["seeds", "max_outage", "json", "accept", "write_override"])]
     replay: Option<u64>,

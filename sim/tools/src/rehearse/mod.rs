@@ -26,31 +26,31 @@ const SEEDS_MAX: u64 = 6;
 /// What to rehearse.
 #[derive(clap::Args, Default)]
 pub struct Options {
-    /// Rehearse only this outage; can be repeated
+    /// Rehearse only this outage; repeatable
     ///
-    /// machine:NAME, freeze:MACHINE, reboot:MACHINE, zone:NAME, leader, majority, managers,
+    /// One of machine:NAME, freeze:MACHINE, reboot:MACHINE, zone:NAME, leader, majority, managers,
     /// cut:MACHINE, cut-zone:NAME, link:MACHINE,MACHINE, full-disk:MACHINE, lost-disk:MACHINE or
-    /// rollout:SERVICE. A+B is both at once. A kind alone, such as `cut` or `pairs`, is all of that
-    /// kind.
+    /// rollout:SERVICE. A+B runs both at once. A kind alone, such as `cut` or `pairs`, selects all
+    /// outages of that kind.
     #[arg(long, value_name = "NAME")]
     pub outage: Vec<String>,
-    /// Repair each fault after this time [default: when nothing changes any more; a reboot: 30s]
+    /// Repair each fault after this time [default: once the cluster has settled; 30s for a reboot]
     #[arg(long, value_name = "TIME", value_parser = outage_length)]
     pub outage_length: Option<Duration>,
     /// Also measure writes to the key-value store
     #[arg(long)]
     pub keys: bool,
-    /// Runs of each outage [default: until two agree, at most 6]
+    /// Number of runs per outage [default: until two agree, at most 6]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub seeds: Option<u64>,
-    /// Exit with code 1 if a run is without service for longer: web=5s, keys=3s, topic:orders=10s,
-    /// or 5s for all others; can be repeated
+    /// Exit with code 1 if downtime in any run exceeds this limit: web=5s, keys=3s,
+    /// topic:orders=10s, or 5s for everything else; repeatable
     ///
-    /// Calls that keep failing until the repair exceed any limit, and so does an unknown result.
-    /// Pairs, `majority` and `managers` count only if --outage names them.
+    /// Requests that keep failing until the repair exceed any limit, and so does an unknown result.
+    /// Pairs, `majority` and `managers` count only if they are selected with --outage.
     #[arg(long, value_name = "NAME=TIME")]
     pub max_outage: Vec<String>,
-    /// Runs at the same time; 0 for one on each core
+    /// Parallel runs; 0 means one per core
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub jobs: usize,
 }

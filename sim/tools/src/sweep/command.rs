@@ -32,21 +32,21 @@ const RUNS_MAX: u64 = 1_000_000_000;
 /// Which runs to make.
 #[derive(Args)]
 pub(crate) struct SweepArgs {
-    /// Number of runs. Most are short; 10000 include every scenario
+    /// Number of runs; most are short, and 10000 runs cover every scenario
     #[arg(long, value_name = "N", default_value_t = 300)]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=RUNS_MAX))]
     pub(crate) seeds: usize,
     /// First seed of each scenario [default: the one that CI uses]
     #[arg(long, value_name = "SEED")]
     first_seed: Option<u64>,
-    /// Run only this scenario (repeatable)
+    /// Run only this scenario; repeatable
     #[arg(long, value_name = "NAME")]
     scenario: Vec<String>,
-    /// Give all scenarios the same number of runs, whatever they cost
+    /// Give every scenario the same number of runs, regardless of its cost
     #[arg(long)]
     evenly: bool,
-    /// Parallel runs; 0 means one per core. They use the first cores: separate sweeps with
-    /// `taskset`
+    /// Parallel runs; 0 means one per core. Runs use the first cores, so separate concurrent sweeps
+    /// with `taskset`
     #[arg(long, default_value_t = 0)]
     jobs: usize,
 }
@@ -58,7 +58,7 @@ pub(crate) struct RunArgs {
     /// Run only this seed, once per scenario
     #[arg(long, conflicts_with_all = ["seeds", "first_seed"])]
     seed: Option<u64>,
-    /// Run the scenario in this file (repeatable); `storm new` writes a template
+    /// Run the scenario in this file; repeatable. `storm new` writes a template
     #[arg(long, value_name = "FILE")]
     file: Vec<PathBuf>,
     /// Run only shard I of N; I starts at 1. `storm merge` combines the shards' --json files
@@ -70,7 +70,7 @@ pub(crate) struct RunArgs {
     /// Start no new runs after this many failures
     #[arg(long, value_name = "N", default_value_t = 50)]
     failures_max: usize,
-    /// Store what these runs have cost in scenarios/costs.toml, by which sweeps are divided
+    /// Record the cost of these runs in scenarios/costs.toml, which is used to weight sweeps
     #[arg(long, conflicts_with = "file")]
     pub(crate) write_costs: bool,
 }
@@ -80,10 +80,10 @@ pub(crate) struct MergeArgs {
     /// Files from `storm run --json`
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Number of runs that the files must have together
+    /// Expected total number of runs in the files
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
-    /// The shards had --evenly or --scenario: do not check the density and cost of their runs
+    /// Skip the density and cost checks, for shards that were run with --evenly or --scenario
     #[arg(long)]
     evenly: bool,
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Token {
-    /// Create a token; it is shown only once
+    /// Create a join token; it is shown only once
     Create {
         /// Role of the nodes that join with the token: worker or manager
         #[arg(long, value_name = "ROLE", default_value = "worker", value_parser = one_of::<TokenRole>(&["worker", "manager"]))]
@@ -18,13 +18,13 @@ pub enum Token {
         #[arg(long, value_name = "TIME", value_parser = duration, default_value = "24h")]
         ttl: Duration,
     },
-    /// List tokens, without their values
+    /// List join tokens, without their values
     #[command(visible_alias = "list")]
     Ls,
-    /// Revoke a token; nodes that joined with it stay
+    /// Revoke join tokens; nodes that have already joined are not affected
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {
-        /// Token ids
+        /// Token IDs
         #[arg(value_name = "ID", required = true)]
         ids: Vec<u64>,
     },
@@ -32,52 +32,52 @@ pub enum Token {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Contexts {
-    /// Save the endpoints and credentials of a cluster under a name, and select it
+    /// Create or update a context, and switch to it
     #[command(after_help = "\
 Examples:
   seaworthy context set prod --endpoints http://10.0.0.1:8001,http://10.0.0.2:8001
   SEAWORTHY_API_KEY=swk-... seaworthy context set prod
 
-Saves SEAWORTHY_API_KEY or the path in SEAWORTHY_CERTIFICATE, SEAWORTHY_AUTHORITY, and --endpoints.
-Without endpoints, it begins with a copy of the current context. An existing context keeps its
-credentials and its CA when only its endpoints change.")]
+Saves --endpoints, SEAWORTHY_AUTHORITY, and either SEAWORTHY_API_KEY or the path in
+SEAWORTHY_CERTIFICATE. Without endpoints, it starts from a copy of the current context. An existing
+context keeps its credentials and its CA when only its endpoints change.")]
     Set {
         /// Name of the context
         name: String,
     },
-    /// Create an API key, and print a context with it for another computer
+    /// Create an API key, and print a context that uses it, for import on another computer
     #[command(after_help = "\
 Example, on a laptop:
   ssh m1 sudo seaworthy context export ann | seaworthy context import prod
 
-The context has the endpoints of all managers and the cluster's CA. Keep it secret.")]
+The context includes the endpoints of all managers and the cluster's CA. Keep it secret.")]
     Export {
-        /// Who uses the new API key
+        /// User that the new API key belongs to
         user: String,
-        /// Permission of the key, such as read; repeat for several [default: all]
+        /// Permission to grant, such as read; repeatable [default: all]
         #[arg(long = "grant", value_name = "PERMISSION")]
         grants: Vec<String>,
         /// Time to live of the key [default: unlimited]
         #[arg(long, value_name = "TIME", value_parser = duration)]
         ttl: Option<Duration>,
     },
-    /// Save the output of `context export` under a name, and select it
+    /// Import a context from the output of `context export`, and switch to it
     Import {
         /// Name of the context
         name: String,
-        /// File with the context; - for standard input
+        /// File to import; - for standard input
         #[arg(default_value = "-")]
         file: String,
     },
-    /// List the contexts, without their API keys
+    /// List contexts, without their API keys
     #[command(visible_alias = "list")]
     Ls,
-    /// Select the cluster of further commands
+    /// Set the current context
     Use {
         /// Name of the context
         name: String,
     },
-    /// Remove a context; the cluster is not changed
+    /// Remove a context; the cluster is not affected
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {
         /// Name of the context
@@ -94,25 +94,25 @@ Examples:
   seaworthy key create deploy --grant read --grant operate:service/web-
   SEAWORTHY_API_KEY=swk-... seaworthy service ls")]
     Create {
-        /// Who uses the key
+        /// User that the key belongs to
         user: String,
-        /// Right of the key, such as read or operate:service/web-; repeat for several
+        /// Permission to grant, such as read or operate:service/web-; repeatable
         #[arg(long = "grant", value_name = "RIGHT", required_unless_present = "all")]
         grants: Vec<String>,
-        /// Give the key all rights that this version has
+        /// Grant all permissions that exist in this version
         #[arg(long, conflicts_with = "grants")]
         all: bool,
         /// Time to live [default: unlimited]
         #[arg(long, value_name = "TIME", value_parser = duration)]
         ttl: Option<Duration>,
     },
-    /// Make a short-lived key with all rights, on the host of a manager
+    /// Create a short-lived admin API key from a manager's data directory
     #[command(after_help = "\
 Example:
   sudo seaworthy key admin --data-dir /var/lib/seaworthy/manager
 
-For the first API key of a cluster, or if nobody has one any more. Needs no running manager, only
-its data directory.")]
+Use this to create a cluster's first API key, or when all keys are lost. It needs only the manager's
+data directory; the manager does not have to be running.")]
     Admin {
         /// Data directory of the manager
         #[arg(long, value_name = "DIR")]
@@ -121,26 +121,27 @@ its data directory.")]
         #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1h")]
         ttl: Duration,
     },
-    /// Get a short-lived signed token (JWT) with the rights of your API key
+    /// Issue a short-lived signed token (JWT) with the permissions of your API key
     #[command(after_help = "\
 Example:
   curl -H \"Authorization: Bearer $(seaworthy key token --ttl 10m)\" http://10.0.0.1:8001/stats
 
-It ends earlier if the key is revoked, or when its old value ends after a rotation.")]
+The token expires early if the API key is revoked, or when the key's old value expires after a
+rotation.")]
     Token {
         /// Time to live, at most 24h
         #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1h")]
         ttl: Duration,
     },
-    /// Get a client certificate with the rights of your API key
+    /// Issue a client certificate with the permissions of your API key
     #[command(after_help = "\
 Example:
   seaworthy key certificate ann.pem --ttl 720h
 
-The private key is made here, and saved only in the file. The certificate ends earlier if the API
-key is revoked, or when its old value ends after a rotation.")]
+The private key is generated locally, and saved only in the file. The certificate expires early if
+the API key is revoked, or when the key's old value expires after a rotation.")]
     Certificate {
-        /// File for the private key and the certificate; replaced if it has earlier ones
+        /// File to write the private key and certificate to; replaces earlier ones in that file
         file: String,
         /// Time to live, at most 366 days
         #[arg(long, value_name = "TIME", value_parser = duration, default_value = "24h")]
@@ -149,9 +150,9 @@ key is revoked, or when its old value ends after a rotation.")]
     /// List API keys, without their values
     #[command(visible_alias = "list")]
     Ls,
-    /// Give an API key a new value; it is shown only once
+    /// Rotate an API key; the new value is shown only once
     Rotate {
-        /// Key id
+        /// ID of the API key
         id: String,
         /// How long the old value stays valid
         #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1h")]
@@ -159,7 +160,7 @@ key is revoked, or when its old value ends after a rotation.")]
     },
     /// Revoke an API key
     Revoke {
-        /// Key id
+        /// ID of the API key
         id: String,
     },
 }

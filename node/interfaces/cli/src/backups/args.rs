@@ -12,37 +12,38 @@ Examples:
   seaworthy backup create --storage s3://my-bucket/seaworthy --keep 28 --tag before-upgrade
   seaworthy backup create --storage /mnt/backups --exclude-topic logs
 
-The backup is taken while the cluster works, with all topics, and verified after it was stored. For
-S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, for other providers,
-AWS_ENDPOINT_URL. For regular backups, see `seaworthy backup schedule`.";
+The backup is taken while the cluster is running, includes all topics, and is verified after it is
+stored. For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, for other providers,
+AWS_ENDPOINT_URL. For scheduled backups, see `seaworthy backup schedule`.";
 
 const SCHEDULE_HELP: &str = "\
 Examples:
   seaworthy backup schedule set --storage s3://my-bucket/seaworthy
   seaworthy backup schedule set --storage /mnt/backups --every 1h --keep 48 --all-volumes
 
-The managers check the storage, and the first backup starts at once. For S3, set the same AWS_
-variables as for `backup create`: the cluster stores them encrypted. A directory must exist, and be
-the same on all managers, such as an NFS mount.";
+The managers check the storage, and the first backup starts immediately. For S3, set the same AWS_
+variables as for `backup create`; the cluster stores them encrypted. A directory must already exist
+and be shared by all managers, such as an NFS mount.";
 
 const RESTORE_HELP: &str = "\
 Example:
   seaworthy backup restore --storage /mnt/backups --config node.toml --recovery-key-file key.txt
 
-This creates a new cluster with one voter, this machine, in the empty data directory of node.toml.
-Start it, then start the other managers in its configuration with empty data directories: they copy
-the state and become voters. Managers of the old cluster are refused. Its workers keep their tasks,
-and are refused until `seaworthy backup adopt --yes`. This machine needs space for all topics.";
+Creates a new cluster in the empty data directory of node.toml, with this machine as its only voter.
+Start it, then start the other managers in its configuration with empty data directories; they copy
+the state and become voters. Managers of the old cluster are rejected. Its workers keep running
+their tasks, but are rejected until you run `seaworthy backup adopt --yes`. This machine needs
+enough disk space for all topics.";
 
 const ARCHIVE_HELP: &str = "\
 Examples:
   seaworthy backup archive --storage /mnt/backups
   seaworthy backup restore --storage /mnt/backups --config node.toml --to-time 2026-12-24T18:30:00Z
 
-This runs until it is stopped, for example as a systemd service. It continues where the archived
-log ends. It creates a backup if there is none, or if the managers have already removed the next
-entries. It also stores the records of topics and the offsets of consumer groups. A restore
-applies both after the backup.";
+Runs until it is stopped, for example as a systemd service, and resumes from the end of the archived
+log. It creates a backup if there is none, or if the managers have already discarded the next log
+entries. It also archives topic records and consumer group offsets. A restore replays the archive on
+top of the backup.";
 
 const RESTORE_TOPIC_HELP: &str = "\
 Examples:
@@ -50,14 +51,15 @@ Examples:
   seaworthy backup restore-topic orders --into orders-old --to-time 2026-12-24T18:30:00Z
   seaworthy backup restore-topic orders --partition 3 --replace
 
-Records keep their offsets and times, and consumer groups get their offsets back. Clients wait until
-the restore is complete. If it is interrupted, run it again.";
+Records keep their offsets and timestamps, and consumer group offsets are restored. Clients wait
+until the restore is complete. If it is interrupted, run it again.";
 
 const ADOPT_HELP: &str = "\
-After a restore, the workers of the old cluster keep their tasks but are refused. This command asks
-them for their tasks and shows which ones continue. With --yes it lets them register. Tasks that
-were created after the backup are unknown to this cluster, and stop. Until then, no old worker is
-marked down, and the tasks of lost machines are not replaced.";
+After a restore, the workers of the old cluster keep running their tasks, but the new cluster
+rejects them. This command queries their tasks and shows which ones would keep running. With --yes,
+it lets the workers register. Tasks created after the backup are unknown to this cluster, and are
+stopped. Until you adopt the workers, none of them is marked down, and the tasks of lost machines
+are not replaced.";
 
 /// A time in UTC, in milliseconds since the Unix epoch.
 fn utc(text: &str) -> Result<u64, String> {
@@ -81,42 +83,42 @@ pub enum Backup {
     Create {
         #[command(flatten)]
         place: StorageArgs,
-        /// Afterwards remove the oldest backups of this cluster, except this many
+        /// Number of this cluster's backups to keep; older ones are removed afterwards
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
         keep: Option<u32>,
         /// Take the snapshot on this manager [default: the most up-to-date follower]
         #[arg(long, value_name = "NAME")]
         node: Option<String>,
-        /// A word to recognize the backup by
+        /// Tag that identifies the backup
         #[arg(long, value_name = "TAG")]
         tag: Option<String>,
-        /// Copy all records and images again, also those that the last backup has
+        /// Copy all records and images, including those that are already in the last backup
         #[arg(long)]
         full: bool,
         #[command(flatten)]
         contents: ContentFlags,
     },
-    /// Let the cluster create backups regularly
+    /// Manage scheduled backups
     #[command(subcommand)]
     Schedule(Schedule),
-    /// Store the log and the topics next to the backups, so that a restore loses only seconds
+    /// Continuously archive the log and topics, so that a restore loses only seconds of data
     #[command(after_help = ARCHIVE_HELP)]
     Archive {
         #[command(flatten)]
         place: StorageArgs,
-        /// Upload interval; a restore loses about twice this much
+        /// Upload interval; a restore loses about twice this much time
         #[arg(long, value_name = "TIME", default_value = "2s", value_parser = nonzero_duration)]
         interval: Duration,
-        /// Store what is new, then end
+        /// Archive new data once, then exit
         #[arg(long)]
         once: bool,
-        /// Only tell the cluster that the archive was stopped for good, which ends its warning
+        /// Only tell the cluster that archiving has stopped permanently, which clears its warning
         #[arg(long, conflicts_with = "once")]
         forget: bool,
-        /// Create backups without the images that were uploaded to the cluster
+        /// Exclude uploaded images from backups
         #[arg(long)]
         without_images: bool,
-        /// Create backups although they cannot contain the values of secrets
+        /// Create backups even if they cannot include secret values
         #[arg(long)]
         without_secrets: bool,
         #[command(flatten)]
@@ -128,18 +130,17 @@ pub enum Backup {
         #[command(flatten)]
         place: StorageArgs,
     },
-    /// Download a backup and the archived log after it, and verify every byte; exit code 7 for
-    /// damage or a gap
+    /// Download and verify a backup and its archived log; exit code 7 on corruption or a gap
     Verify {
-        /// Name of the backup [default: the newest one]
+        /// Name of the backup [default: the latest]
         name: Option<String>,
         #[command(flatten)]
         place: StorageArgs,
     },
-    /// Create a new cluster from a backup
+    /// Restore a backup as a new cluster
     #[command(after_help = RESTORE_HELP)]
     Restore {
-        /// Name of the backup [default: the newest one]
+        /// Name of the backup [default: the latest]
         name: Option<String>,
         #[command(flatten)]
         place: StorageArgs,
@@ -148,68 +149,69 @@ pub enum Backup {
         config: Option<String>,
         #[command(flatten)]
         key: KeySource,
-        /// Accept the workers of the old cluster at once, as `backup adopt` does
+        /// Adopt the workers of the old cluster immediately, as `backup adopt` does
         #[arg(long)]
         adopt_workers: bool,
-        /// End with this entry of the log [default: the last archived one]
+        /// Restore up to and including this log entry [default: the last archived entry]
         #[arg(long, value_name = "INDEX")]
         to_entry: Option<u64>,
-        /// End with the last entry before this time, such as 2026-12-24T18:30:00Z
+        /// Restore up to the last log entry before this time, such as 2026-12-24T18:30:00Z
         #[arg(long, value_name = "TIME", value_parser = utc)]
         to_time: Option<u64>,
         #[command(flatten)]
         topics: TopicFlags,
     },
-    /// Bring one topic or partition back into the running cluster
+    /// Restore a topic or partition into the running cluster
     #[command(after_help = RESTORE_TOPIC_HELP)]
     RestoreTopic {
         /// Name of the topic in the backup
         topic: String,
         #[command(flatten)]
         place: StorageArgs,
-        /// Only this partition
+        /// Restore only this partition
         #[arg(long, value_name = "NUMBER")]
         partition: Option<u32>,
-        /// Give the records to this topic instead
+        /// Restore into this topic instead
         #[arg(long, value_name = "NAME")]
         into: Option<String>,
-        /// Also if the partitions exist: delete their records
+        /// Overwrite existing partitions, deleting their records
         #[arg(long)]
         replace: bool,
-        /// Begin with this backup [default: the newest one that has the topic]
+        /// Backup to start from [default: the latest that contains the topic]
         #[arg(long, value_name = "NAME")]
         backup: Option<String>,
-        /// End before this time, such as 2026-12-24T18:30:00Z [default: where the archive ends]
+        /// Restore the records before this time, such as 2026-12-24T18:30:00Z [default: the end of
+        /// the archive]
         #[arg(long, value_name = "TIME", value_parser = utc)]
         to_time: Option<u64>,
     },
-    /// Upload the images in a backup to the workers again; exit code 7 if one fails
+    /// Restore the images of a backup to the workers; exit code 7 if an upload fails
     RestoreImages {
-        /// Name of the backup [default: the newest one]
+        /// Name of the backup [default: the latest]
         name: Option<String>,
         #[command(flatten)]
         place: StorageArgs,
     },
-    /// Give lost volumes their files from a backup; exit code 7 if one stays without
+    /// Restore lost volumes from a backup; exit code 7 if a volume is not restored
     RestoreVolumes {
-        /// Name of the backup [default: the newest one]
+        /// Name of the backup [default: the latest]
         name: Option<String>,
         #[command(flatten)]
         place: StorageArgs,
-        /// Only this volume; repeat for several
+        /// Restore only this volume; repeatable
         #[arg(long = "volume", value_name = "NAME")]
         volumes: Vec<String>,
-        /// Also if it still has files: delete them, and restart its tasks
+        /// Overwrite a volume that still has files: delete them, and restart its tasks
         #[arg(long, requires = "volumes")]
         replace: bool,
-        /// Give the files to this volume instead
+        /// Restore into this volume instead
         #[arg(long, value_name = "NAME", requires = "volumes")]
         into: Option<String>,
     },
-    /// Restore a backup to a temporary cluster on this machine, check it, and report how long that
-    /// took and how much would be lost; exit code 7 if the check fails
+    /// Test a restore in a temporary cluster on this machine, and report the recovery time and data
+    /// loss; exit code 7 if the check fails
     Drill {
-        /// Name of the backup [default: the newest one]
+        /// Name of the backup [default: the latest]
         name: Option<String>,
         #[command(flatten)]
         place: StorageArgs,
@@ -218,19 +220,19 @@ pub enum Backup {
         #[command(flatten)]
         topics: TopicFlags,
     },
-    /// Create the recovery key, which opens the secrets in backups, and show it once
+    /// Create the recovery key, which decrypts the secrets in backups; it is shown only once
     Key {
-        /// Replace the existing key; older backups still need it
+        /// Replace the existing key; older backups still need the old key
         #[arg(long)]
         replace: bool,
     },
-    /// Accept the workers of the clusters from which this one was restored
+    /// Adopt the workers of the clusters that this one was restored from
     #[command(after_help = ADOPT_HELP)]
     Adopt {
-        /// Also accept the workers of this cluster, which was restored from the same backup before
+        /// Also adopt the workers of this cluster, an earlier restore of the same backup
         #[arg(long, value_name = "CLUSTER", value_parser = cluster_id)]
         from: Option<ClusterId>,
-        /// Accept them; without this, only show what happens to their tasks
+        /// Adopt the workers; without this flag, only show what would happen to their tasks
         #[arg(long)]
         yes: bool,
     },
@@ -241,7 +243,8 @@ pub enum Schedule {
     /// Set or replace the schedule
     #[command(after_help = SCHEDULE_HELP)]
     Set {
-        /// s3://BUCKET/PREFIX, or a shared directory [env: SEAWORTHY_BACKUP_STORAGE]
+        /// Backup storage: s3://BUCKET/PREFIX, or a shared directory [env:
+        /// SEAWORTHY_BACKUP_STORAGE]
         #[arg(long, value_name = "DIR|URL")]
         storage: Option<String>,
         /// Interval between backups
@@ -257,7 +260,7 @@ pub enum Schedule {
     Show,
     /// Run the scheduled backup now, and wait for it; exit code 7 if it fails
     Run,
-    /// Remove the schedule and the warnings about failed backups; stored backups stay
+    /// Remove the schedule and its warnings about failed backups; existing backups are kept
     #[command(visible_aliases = ["remove", "delete"])]
     Rm,
 }
@@ -265,7 +268,7 @@ pub enum Schedule {
 /// Where backups are.
 #[derive(Clone, Debug, Args)]
 pub struct StorageArgs {
-    /// Directory, or s3://BUCKET/PREFIX [env: SEAWORTHY_BACKUP_STORAGE]
+    /// Backup storage: a directory, or s3://BUCKET/PREFIX [env: SEAWORTHY_BACKUP_STORAGE]
     #[arg(long, value_name = "DIR|URL")]
     pub storage: Option<String>,
     /// Directory for a temporary copy of the backup [env: TMPDIR] [default: /tmp]
@@ -276,7 +279,7 @@ pub struct StorageArgs {
 /// What a backup contains.
 #[derive(Clone, Debug, Args)]
 pub struct ContentFlags {
-    /// Create the backup although it cannot contain the values of secrets
+    /// Create the backup even if it cannot include secret values
     #[arg(long)]
     pub without_secrets: bool,
     #[command(flatten)]
@@ -288,13 +291,13 @@ pub struct ContentFlags {
 /// The topics whose records are copied. Others are empty after a restore.
 #[derive(Clone, Debug, Args)]
 pub struct TopicFlags {
-    /// Only the records of this topic; repeat for several [default: all topics]
+    /// Include only the records of this topic; repeatable [default: all topics]
     #[arg(long = "topic", value_name = "NAME")]
     pub topics: Vec<String>,
-    /// Leave out the records of this topic; repeat for several
+    /// Exclude the records of this topic; repeatable
     #[arg(long = "exclude-topic", value_name = "NAME")]
     pub excluded: Vec<String>,
-    /// Leave out the records of all topics, and the offsets of consumer groups
+    /// Exclude the records of all topics, and consumer group offsets
     #[arg(long, conflicts_with_all = ["topics", "excluded"])]
     pub without_topics: bool,
 }
@@ -302,19 +305,19 @@ pub struct TopicFlags {
 /// The volumes whose files are copied.
 #[derive(Clone, Debug, Args)]
 pub struct VolumeFlags {
-    /// Also the files of this volume; repeat for several [default: those of services with x-backup]
+    /// Also include this volume; repeatable [default: the volumes of services with x-backup]
     #[arg(long = "volume", value_name = "NAME")]
     pub volumes: Vec<String>,
-    /// The files of all volumes
+    /// Include all volumes
     #[arg(long)]
     pub all_volumes: bool,
-    /// Leave out the files of all volumes
+    /// Exclude all volumes
     #[arg(long, conflicts_with_all = ["volumes", "all_volumes"])]
     pub without_volumes: bool,
-    /// Leave out the images that were uploaded to the cluster
+    /// Exclude uploaded images
     #[arg(long)]
     pub without_images: bool,
-    /// Longest time for which a volume's writers may be frozen [default: 20s]
+    /// Maximum time that a volume's writers may be frozen [default: 20s]
     #[arg(long, value_name = "TIME", value_parser = nonzero_duration)]
     pub max_pause: Option<Duration>,
 }
@@ -322,11 +325,11 @@ pub struct VolumeFlags {
 /// Where the recovery key comes from.
 #[derive(Clone, Debug, Args)]
 pub struct KeySource {
-    /// File with the recovery key; - for standard input [env: SEAWORTHY_RECOVERY_KEY, the key
+    /// File containing the recovery key; - for standard input [env: SEAWORTHY_RECOVERY_KEY, the key
     /// itself]
     #[arg(long, value_name = "FILE", conflicts_with = "without_secrets")]
     pub recovery_key_file: Option<String>,
-    /// Continue without the recovery key: the values of all secrets are lost
+    /// Continue without the recovery key; all secret values are lost
     #[arg(long)]
     pub without_secrets: bool,
 }

@@ -36,10 +36,10 @@ pub struct Bench {
     #[arg(long, default_value_t = 50, value_name = "PERCENT",
           value_parser = clap::value_parser!(u8).range(0..=100))]
     pub read_percent: u8,
-    /// Size of a value in bytes
+    /// Value size in bytes
     #[arg(long, default_value_t = 256, value_name = "BYTES")]
     pub value_bytes: usize,
-    /// Number of different keys
+    /// Number of distinct keys
     #[arg(long, default_value_t = 1_000, value_name = "N",
           value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub keys: u64,
@@ -50,14 +50,15 @@ pub struct Bench {
     #[arg(long, value_name = "LEVEL", default_value = "linearizable",
           value_parser = ["linearizable", "bounded", "local"])]
     pub consistency: String,
-    /// Connect only to the leader instead of to all endpoints in turn
+    /// Connect only to the leader, instead of to all endpoints round-robin
     #[arg(long)]
     pub leader_only: bool,
 }
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum BenchVerb {
-    /// Measure heartbeats, scheduling and service requests with mock workers that run no processes
+    /// Benchmark heartbeats, scheduling and service requests with mock workers that run no
+    /// processes
     #[command(after_help = "\
 Examples:
   seaworthy bench fleet
@@ -73,7 +74,7 @@ pub struct BenchFleet {
     #[arg(long, default_value_t = 100, value_name = "N",
           value_parser = clap::value_parser!(u32).range(1..=8_192))]
     pub workers: u32,
-    /// Replicas of the services to start and remove, one service after the other
+    /// Replica counts of the services to start and remove, one service at a time
     #[arg(long, default_value = "1,60,1000", value_delimiter = ',', value_name = "N,...",
           value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub tasks: Vec<u32>,
@@ -81,7 +82,7 @@ pub struct BenchFleet {
     #[arg(long, default_value_t = 500, value_name = "N",
           value_parser = clap::value_parser!(u32).range(0..=100_000))]
     pub services: u32,
-    /// Replicas of each of these services; 0 to measure only the requests
+    /// Number of replicas of each of these services; 0 to measure only the requests
     #[arg(long, default_value_t = 1, value_name = "N",
           value_parser = clap::value_parser!(u32).range(0..=100))]
     pub replicas: u32,

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) const PARTITIONS_HELP: &str = "\
-Each manager that this command reaches calls all others on their peer addresses. This needs no
-leader, and also works on the side of a minority. For partitions of topics, see `topic inspect`.";
+Each reachable manager probes all others at their peer addresses. This needs no leader, so it also
+works on the minority side. For topic partitions, see `topic inspect`.";
 
 const VERIFY_HELP: &str = "\
 Examples:
@@ -16,9 +16,9 @@ Examples:
   seaworthy cluster verify --topic orders
   seaworthy cluster verify --quick
 
-Writes go on meanwhile. Without --quick, each manager reads all its keys and records once. One that
-finds its store damaged ends, and must be started again; no further store is read then. The exit
-code is 7 if copies differ, and also if one could not be compared.";
+Writes continue during the check. Without --quick, each manager reads all its keys and records once.
+A manager that finds its store corrupt exits and must be restarted, and no further stores are read.
+The exit code is 7 if replicas differ, or if one could not be compared.";
 
 pub(crate) const REPAIR_HELP: &str = "\
 Examples:
@@ -26,8 +26,9 @@ Examples:
   seaworthy cluster repair on --spare n4 --down-after 10m --pause 1h
   seaworthy cluster repair off
 
-A spare is a learner: start a manager with a token, then run `seaworthy cluster members demote` for
-it. One voter is replaced at a time, and `seaworthy events` has the reason before anything changes.";
+A spare is a learner: start a manager with a token, then demote it with
+`seaworthy cluster members demote`. Voters are replaced one at a time, and `seaworthy events` shows
+the reason before anything changes.";
 
 const WHAT_IF_HELP: &str = "\
 Examples:
@@ -36,24 +37,24 @@ Examples:
   seaworthy cluster what-if --down zone=a --down m4
   seaworthy cluster what-if --drain m1 --down m1
 
-MACHINES is the name of a node, or a label such as zone=a. The manager and the worker of a machine
-fail together. Each flag can be repeated. Without a fault, each machine and each zone is tried.
-The exit code is 7 if something would stop or be lost that you have not accepted.";
+MACHINES is a node name, or a label such as zone=a. A machine's manager and worker fail together.
+All flags are repeatable. If no fault is given, each machine and each zone is tried in turn. The
+exit code is 7 if there would be downtime or data loss that you have not accepted.";
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = WHAT_IF_HELP)]
 pub struct WhatIf {
-    /// Suppose that these machines stop
+    /// Assume that these machines are down
     #[arg(long, value_name = "MACHINES")]
     pub down: Vec<String>,
-    /// Suppose that their workers are drained, before the other faults
+    /// Assume that these machines are drained before the other faults occur
     #[arg(long, value_name = "MACHINES")]
     pub drain: Vec<String>,
-    /// Suppose that they stop, and that their data is lost
+    /// Assume that these machines are down and their data is lost
     #[arg(long, value_name = "MACHINES")]
     pub lose_disk: Vec<String>,
-    /// A known risk, as the answer names it: managers, service/NAME, topic/NAME or volume/NAME; in
-    /// the list also a machine or zone=NAME
+    /// Accept a known risk, named as in the output: managers, service/NAME, topic/NAME or
+    /// volume/NAME; when no fault is given, also a machine or zone=NAME
     #[arg(long, value_name = "RISK", value_delimiter = ',')]
     pub accept: Vec<String>,
 }
@@ -61,29 +62,29 @@ pub struct WhatIf {
 #[derive(Clone, Debug, Args)]
 #[command(after_help = VERIFY_HELP)]
 pub struct Verify {
-    /// Of the topics, compare only this one; repeat for several [default: all]
+    /// Limit the comparison of topics to this one; repeatable [default: all]
     #[arg(long = "topic", value_name = "NAME")]
     pub topics: Vec<String>,
-    /// Compare only the hashes that managers have in memory, and read nothing from disks
+    /// Compare only the managers' in-memory hashes, without reading from disk
     #[arg(long)]
     pub quick: bool,
 }
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Repair {
-    /// Turn it on, or replace all its settings
+    /// Enable automatic repair, or replace all its settings
     On {
-        /// Id or name of a learner that may become a voter; repeat for several
+        /// ID or name of a learner that may be promoted to voter; repeatable
         #[arg(long = "spare", value_name = "MEMBER", required = true)]
         spares: Vec<String>,
-        /// Replace a voter when no manager has reached it for this time; at least 10s
+        /// Replace a voter after no manager has reached it for this long; at least 10s
         #[arg(long, value_name = "TIME", default_value = "10m", value_parser = nonzero_duration)]
         down_after: Duration,
-        /// Shortest time from the end of a repair to the start of the next one
+        /// Minimum time between the end of one repair and the start of the next
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = nonzero_duration)]
         pause: Duration,
     },
-    /// Turn it off; a repair in progress ends without a removal
+    /// Disable automatic repair; a repair in progress stops without removing a member
     Off,
 }
 
@@ -91,50 +92,51 @@ pub enum Repair {
 pub enum Cluster {
     /// Show the leader and the replication state of all members
     Info,
-    /// Show the health of managers, disks, workers and services; exit code 7 if a manager is not
-    /// healthy
+    /// Show the health of managers, disks, workers and services; exit code 7 if a manager is
+    /// unhealthy
     Health,
-    /// List the single points of failure, or show what given faults would do; changes nothing
+    /// List single points of failure, or predict the impact of given faults; changes nothing
     WhatIf(WhatIf),
-    /// Show which managers reach each other, and which side has the majority; exit code 7 if a link
-    /// is cut or unknown
+    /// Show network partitions between managers, and which side has quorum; exit code 7 if a link
+    /// is down or unknown
     #[command(after_help = crate::cluster::args::PARTITIONS_HELP)]
     Partitions,
-    /// Compare the data of all managers, and all replicas of topics
+    /// Verify that data is consistent across managers and topic replicas
     Verify(crate::cluster::args::Verify),
-    /// Show or set whether spare managers replace voters that are down
+    /// Show or configure the automatic replacement of failed voters with spare managers
     #[command(after_help = crate::cluster::args::REPAIR_HELP)]
     Repair {
         #[command(subcommand)]
         verb: Option<crate::cluster::args::Repair>,
     },
-    /// Save the state of the cluster to files, before you restart anything
+    /// Collect diagnostics from the cluster; run this before you restart anything
     #[command(after_help = "\
 Examples:
   seaworthy cluster diagnose case-17
   seaworthy cluster diagnose case-17 --profile 10s
 
-The files have status, metrics and recent log of each manager, and nodes, services, tasks and
-events. They contain no values of keys, secrets and environment variables, but the commands of
-services. Logs, slow requests and profiles need the role admin.")]
+The files contain each manager's status, metrics and recent log, and the cluster's nodes, services,
+tasks and events. They include the commands of services, but not the values of keys, secrets or
+environment variables. Logs, slow requests and profiles require the admin role.")]
     Diagnose {
-        /// Directory for the files
+        /// Output directory
         dir: String,
-        /// Also measure the processor time of each thread of the managers, for at most 30s
+        /// Also measure the CPU time of each manager thread for this long; at most 30s
         #[arg(long, value_name = "TIME", value_parser = crate::cluster::diagnose::profile_duration)]
         profile: Option<Duration>,
     },
-    /// Print a description of the cluster, for `storm rehearse`
+    /// Export a description of the cluster for `storm rehearse`
     #[command(after_help = "\
 Examples:
   seaworthy cluster export > cluster.toml
   storm rehearse cluster.toml
 
-It has the machines with their sizes and labels, the services with their ports, routes, policies and
-measured start times, and the places of tasks, volumes and partitions. It has no secrets, variables,
-commands, images, keys or records. The settings are those of the manager that responds.")]
+The export contains the machines with their sizes and labels, the services with their ports, routes,
+policies and measured startup times, and the placement of tasks, volumes and partitions. It contains
+no secrets, variables, commands, images, keys or records. Settings come from the manager that
+responds.")]
     Export,
-    /// List or change the members
+    /// List or change cluster members
     #[command(after_help = "\
 Examples:
   seaworthy cluster members
@@ -151,35 +153,35 @@ token (seaworthy cluster token create --role manager) needs neither add nor prom
     },
     /// Transfer leadership to another member
     Transfer {
-        /// Id or name of the new leader [default: the most up-to-date follower]
+        /// ID or name of the new leader [default: the most up-to-date follower]
         to: Option<String>,
     },
-    /// Raise the feature level, when all nodes run the new version
+    /// Raise the feature level once all nodes run the new version
     #[command(after_help = "\
 Examples:
   seaworthy cluster upgrade --dry-run   show which nodes do not run the new version yet
   seaworthy cluster upgrade
-  seaworthy cluster upgrade --restart   first restart all nodes with the installed program
+  seaworthy cluster upgrade --restart   first restart all nodes with the installed binary
 
-Until then, every node can go back to its previous version.")]
+Until the feature level is raised, any node can be rolled back to its previous version.")]
     Upgrade(Upgrade),
-    /// Restart managers one at a time, the leader last, and then workers
+    /// Perform a rolling restart of the managers, leader last, and optionally of the workers
     #[command(after_help = "\
 Examples:
-  seaworthy cluster restart                      all managers, with the installed program
+  seaworthy cluster restart                      all managers, with the installed binary
   seaworthy cluster restart --workers in-place   all managers, then all workers
   seaworthy cluster restart --workers drain w1   only w1, after its tasks have moved
   seaworthy cluster restart --check n2           before you stop the manager n2 yourself
 
-Each manager transfers its leadership, stops and starts. The next one follows when all others are
-alive and have caught up. The next worker follows when the last one is ready, and all services have
-as many tasks as before.")]
+Each manager transfers leadership and restarts. The next manager follows once all others are up and
+have caught up. The next worker follows once the previous one is ready and all services have as many
+tasks as before.")]
     Restart(Restart),
     /// Take a snapshot on the contacted node
     Snapshot,
-    /// Print the command that adds a machine to the cluster
+    /// Print the command that joins a machine to the cluster
     Invite {
-        /// Highest role of the machines that join: worker or manager
+        /// Highest role that joining machines may take: worker or manager
         #[arg(
             long,
             value_name = "ROLE",
@@ -188,64 +190,65 @@ as many tasks as before.")]
         )]
         #[arg(value_parser = crate::args::one_of::<access::TokenRole>(&["worker", "manager"]))]
         role: access::TokenRole,
-        /// How long the command works
+        /// How long the invitation is valid
         #[arg(long, value_name = "TIME", value_parser = crate::args::nonzero_duration, default_value = "24h")]
         ttl: Duration,
     },
-    /// Manage join tokens; without a subcommand, create one for workers, valid for 24 hours
+    /// Manage join tokens; without a subcommand, create a worker token that is valid for 24 hours
     Token {
         #[command(subcommand)]
         verb: Option<crate::access::args::Token>,
     },
-    /// Show or set whether requests need rights
+    /// Show or set the authentication mode
     #[command(after_help = "\
 Examples:
   seaworthy cluster auth
-  seaworthy cluster auth warn       log requests that would be refused
-  seaworthy cluster auth required   refuse them; first create a key with all rights")]
+  seaworthy cluster auth warn       log requests that would be denied
+  seaworthy cluster auth required   deny them; create an admin API key first")]
     Auth {
         /// New mode: off, warn or required
         #[arg(value_parser = one_of::<AuthMode>(&["off", "warn", "required"]), hide_possible_values = true)]
         mode: Option<AuthMode>,
     },
-    /// Print the certificate of the cluster's authority, for clients that use TLS
+    /// Print the cluster's CA certificate, for TLS clients
     Ca,
-    /// Show or set whether the cluster is read-only
+    /// Show or set read-only mode
     #[command(after_help = "\
 Examples:
   seaworthy cluster read-only
   seaworthy cluster read-only on --for 10m
   seaworthy cluster read-only off
 
-While it is on, changes of keys, services, secrets, volumes and topics are refused, and so are new
-records. Tasks, leases and reads go on, and tasks that fail are replaced.")]
+In read-only mode, the cluster rejects new records and changes to keys, services, secrets, volumes
+and topics. Tasks, leases and reads keep working, and failed tasks are still replaced.")]
     ReadOnly {
-        /// on or off
+        /// New mode: on or off
         #[arg(value_parser = on_off(), hide_possible_values = true)]
         mode: Option<bool>,
         /// Accept writes again after this time, such as 10m
         #[arg(long = "for", value_name = "TIME", value_parser = nonzero_duration)]
         ttl: Option<Duration>,
     },
-    /// Show or set the health port and the trusted addresses of an external load balancer
+    /// Show or configure the health port and trusted proxies for an external load balancer
     Balancer {
         #[command(subcommand)]
         verb: Option<crate::traffic::balancer::Verb>,
     },
-    /// Show or set the degradation level: services of lower classes refuse calls
+    /// Show or set the degradation level, at which lower-priority services reject requests
     Degradation(crate::traffic::args::Degradation),
-    /// Replace the key that encrypts secrets, and the certificate authority
+    /// Rotate the encryption key for secrets and the cluster's CA
     #[command(after_help = "\
-Use it after the removal of a manager whose disk may be in the wrong hands. Nothing stops meanwhile.
-Nodes get new certificates within minutes; `seaworthy cluster auth` names those that have none yet.
-Then certificates of the old authority are refused. --finish refuses them immediately: a worker that
-has no new certificate then needs a new join token. --finish fails until every manager has one.")]
+Use this after removing a manager whose disk may be compromised. It causes no downtime. Nodes get
+new certificates within minutes, and `seaworthy cluster auth` lists those that are still waiting.
+After that, certificates of the old CA are rejected. --finish rejects them immediately, so a worker
+without a new certificate then needs a new join token. --finish fails until every manager has a new
+certificate.")]
     RotateKeys {
-        /// Refuse certificates of the previous authority from now on
+        /// Reject certificates of the previous CA immediately
         #[arg(long)]
         finish: bool,
     },
-    /// Create a cluster from the data directories that are left after the loss of a majority
+    /// Recover from quorum loss by creating a new cluster from the surviving data directories
     #[command(after_help = RECOVER_HELP)]
     Recover(Recover),
 }
@@ -256,24 +259,24 @@ Examples:
   seaworthy cluster recover /var/lib/seaworthy/manager --config new.toml --yes --accept-loss
 
 Stop all managers first. The command compares the logs in the directories, chooses the best one, and
-says what may be lost. With --yes it creates a new cluster with one voter, this machine, in the
-empty data directory of new.toml. The given directories stay usable. If any majority of the managers
-can still start, start them instead: then nothing is lost.
+reports what may be lost. With --yes, it creates a new cluster in the empty data directory of
+new.toml, with this machine as its only voter. The given directories remain usable. If a majority of
+the managers can still start, start them instead, which loses nothing.
 
-Also give directories whose log is damaged: their stores, snapshots and readable entries are used.";
+Include directories with a corrupt log: their stores, snapshots and readable entries are used.";
 
 #[derive(Clone, Debug, Args)]
 pub struct Recover {
-    /// Data directories of stopped managers, as many as are left
+    /// All surviving data directories of stopped managers
     #[arg(required = true, value_name = "DIR")]
     pub dirs: Vec<String>,
     /// Configuration file of the first manager of the new cluster [env: SEAWORTHY_CONFIG]
     #[arg(long, short, value_name = "FILE")]
     pub config: Option<String>,
-    /// Create the cluster; without this, only compare
+    /// Create the cluster; without this flag, only compare the directories
     #[arg(long)]
     pub yes: bool,
-    /// Create it although acknowledged writes or records may be lost
+    /// Create the cluster even if acknowledged writes or records may be lost
     #[arg(long, requires = "yes")]
     pub accept_loss: bool,
 }
@@ -286,79 +289,80 @@ impl Recover {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Members {
-    /// List the members
+    /// List members
     #[command(visible_alias = "ls")]
     List,
-    /// Add a member, as a learner
+    /// Add a member as a learner
     Add {
         /// Name of the new member
         name: String,
-        /// Address for other managers
+        /// Peer address, used by other managers
         #[arg(long, value_name = "HOST:PORT")]
         peer: String,
-        /// Address for clients
+        /// HTTP address, used by clients
         #[arg(long, value_name = "HOST:PORT")]
         http: String,
     },
-    /// Remove a member, after its replicas of topics have moved to others
+    /// Remove a member, after moving its topic replicas to other members
     #[command(visible_aliases = ["rm", "delete"])]
     Remove {
-        /// Id or name of the member
+        /// ID or name of the member
         member: String,
-        /// Remove it although it has the only copies of records, which are lost then
+        /// Remove the member even if it has the only replicas of some records, which are then lost
         #[arg(long)]
         lose_records: bool,
     },
     /// Promote a learner to a voter
     Promote {
-        /// Id or name of the member
+        /// ID or name of the member
         member: String,
     },
-    /// Demote a voter to a learner, until you promote it
+    /// Demote a voter to a learner, until you promote it again
     #[command(after_help = "\
-A leader first transfers its leadership. The member keeps its data and its replicas of topics, and
-serves clients. The command is refused if the other voters would have no majority.")]
+A leader first transfers leadership. The member keeps its data and topic replicas, and still serves
+clients. The command fails if the remaining voters would not have quorum.")]
     Demote {
-        /// Id or name of the member
+        /// ID or name of the member
         member: String,
     },
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Upgrade {
-    /// New feature level [default: the highest one that a manager reads]
+    /// New feature level [default: the highest that a manager supports]
     #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u32).range(1..))]
     pub level: Option<u32>,
-    /// Only show whether all nodes are ready, and which ones are not
+    /// Only check whether all nodes are ready, and list those that are not
     #[arg(long)]
     pub dry_run: bool,
-    /// First restart all managers and workers with the installed program, one at a time
+    /// First restart all managers and workers with the installed binary, one at a time
     #[arg(long, conflicts_with = "dry_run")]
     pub restart: bool,
     /// How to restart workers [default: in-place]
     #[arg(long, value_enum, value_name = "MODE", requires = "restart")]
     pub workers: Option<WorkerMode>,
-    /// Restart even if the cluster or its services stop meanwhile, as with one manager
+    /// Restart even if that causes downtime for the cluster or its services, as with a single
+    /// manager
     #[arg(long, requires = "restart")]
     pub force: bool,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Restart {
-    /// Ids or names of managers, or names of workers [default: all]
+    /// IDs or names of managers, or names of workers [default: all]
     #[arg(value_name = "NODE")]
     pub nodes: Vec<String>,
-    /// Only check whether the cluster keeps its majority without this manager; exit code 7 if not
+    /// Only check whether the cluster keeps quorum without this manager; exit code 7 if not
     #[arg(long, requires = "nodes")]
     pub check: bool,
-    /// Restart managers even if the cluster has no majority meanwhile, as with one or two managers;
-    /// drain a worker even if it is the only active one
+    /// Restart managers even if quorum is temporarily lost, as with one or two managers; drain a
+    /// worker even if it is the only active one
     #[arg(long, conflicts_with = "check")]
     pub force: bool,
-    /// Restart workers too, in this way [default: only workers that are named, in place]
+    /// Also restart workers, in this mode [default: only named workers, in place]
     #[arg(long, value_enum, value_name = "MODE", conflicts_with = "check")]
     pub workers: Option<WorkerMode>,
-    /// Restart no manager
+    /// Restart only workers, not managers
     #[arg(long, requires = "workers")]
     pub only_workers: bool,
 }
@@ -366,9 +370,9 @@ pub struct Restart {
 /// What happens to the tasks of a worker that restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum WorkerMode {
-    /// Tasks keep running; those with a lease stop and start again
+    /// Keep tasks running; tasks with a lease are restarted
     #[default]
     InPlace,
-    /// Tasks move to other workers first; the worker is activated again afterwards
+    /// Move tasks to other workers first, and reactivate the worker afterwards
     Drain,
 }

@@ -20,20 +20,21 @@ Examples:
   pass show slack-hook | seaworthy webhook set chat - --format slack --cluster-name prod
   seaworthy webhook set alive https://hc-ping.com/my-check --format heartbeat
 
-The conditions of `cluster health` are sent when they begin and end: a failure after 30 seconds, a
-warning after 2 minutes. A heartbeat is a request every minute while the cluster has quorum.")]
+A notification is sent when a `cluster health` condition starts (after 30 seconds for a failure, or
+2 minutes for a warning) and when it is resolved. The heartbeat format sends a request every minute
+while the cluster has quorum.")]
     Set {
         /// Name of the webhook
         name: String,
         /// URL of the receiver, which is stored as a secret; - for standard input
         url: String,
-        /// What the receiver expects
+        /// Payload format
         #[arg(long, default_value = "alertmanager", value_parser = one_of::<WebhookFormat>(FORMATS))]
         format: WebhookFormat,
-        /// Send no warnings
+        /// Send only failures, not warnings
         #[arg(long)]
         failures_only: bool,
-        /// What notifications call the cluster [default: its id]
+        /// Cluster name to use in notifications [default: the cluster ID]
         #[arg(long, value_name = "NAME")]
         cluster_name: Option<String>,
     },
@@ -42,13 +43,13 @@ warning after 2 minutes. A heartbeat is a request every minute while the cluster
     Ls,
     /// Send a test notification from a manager
     Test {
-        /// The webhook
+        /// Name of the webhook
         name: String,
     },
     /// Remove a webhook
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {
-        /// The webhook
+        /// Name of the webhook
         name: String,
     },
 }

@@ -8,8 +8,8 @@ pub struct Dev {
     /// Data directory [default: a temporary directory that is removed on exit]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
-    /// Base port: HTTP listens on PORT+1, +2, ..., peers on PORT+101, +102, ..., Kafka on 9092,
-    /// 9093, ..., or with another base port on PORT+301, +302, ...
+    /// Base port: HTTP listens on PORT+1, +2, ... and peers on PORT+101, +102, ...; Kafka listens
+    /// on 9092, 9093, ..., or on PORT+301, +302, ... with a non-default base port
     #[arg(long, default_value_t = DEV_PORT_BASE, value_name = "PORT",
           value_parser = clap::value_parser!(u16).range(1..=65_000))]
     pub port_base: u16,
@@ -44,18 +44,16 @@ pub struct Settings {
     /// Listen address for other managers (listen.peer)
     #[arg(long, value_name = "HOST:PORT")]
     pub peer: Option<String>,
-    /// Listen address for Kafka clients, usually port 9092; without it there are none
-    /// (listen.kafka)
+    /// Listen address for Kafka clients, usually port 9092; disabled if unset (listen.kafka)
     #[arg(long, value_name = "HOST:PORT")]
     pub kafka: Option<String>,
-    /// Listen address for clients of etcd, usually port 2379; without it there are none
-    /// (listen.etcd)
+    /// Listen address for etcd clients, usually port 2379; disabled if unset (listen.etcd)
     #[arg(long, value_name = "HOST:PORT")]
     pub etcd: Option<String>,
-    /// Failure domain; the replicas of a partition are spread over zones (cluster.zone)
+    /// Failure domain; partition replicas are spread across zones (cluster.zone)
     #[arg(long, value_name = "NAME")]
     pub zone: Option<String>,
-    /// Member of the cluster as name=peer/http; repeat for each member (cluster.members)
+    /// Cluster member, as name=peer/http; repeat for each member (cluster.members)
     #[arg(long, value_name = "MEMBER")]
     pub member: Vec<String>,
     /// Join the existing cluster of these members instead of creating a new one (cluster.join)
@@ -64,10 +62,10 @@ pub struct Settings {
     /// Join token for managers; visible to other users of this machine [env: SEAWORTHY_TOKEN]
     #[arg(long, value_name = "TOKEN", conflicts_with = "token_file")]
     pub token: Option<String>,
-    /// File with the join token; - for standard input (cluster.token_file)
+    /// File containing the join token; - for standard input (cluster.token_file)
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<String>,
-    /// Set a configuration key, such as log.format=json; repeat for several
+    /// Set a configuration key, such as log.format=json; repeatable
     #[arg(long, value_name = "KEY=VALUE")]
     pub set: Vec<String>,
 }
@@ -76,17 +74,17 @@ pub struct Settings {
 pub struct Server {
     #[command(flatten)]
     pub settings: Settings,
-    /// Check the configuration and exit
+    /// Validate the configuration and exit
     #[arg(long)]
     pub validate: bool,
 }
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Config {
-    /// Check the configuration; exit code 7 if a manager would not start with it
+    /// Validate the configuration; exit code 7 if a manager would not start with it
     #[command(after_help = "Example:\n  seaworthy config check --config node.toml")]
     Check(Settings),
-    /// Show the effective settings and where each comes from
+    /// Show the effective settings and their sources
     Show(Settings),
     /// List all configuration keys
     Keys,

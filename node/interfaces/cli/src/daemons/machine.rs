@@ -17,46 +17,47 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, Args)]
 pub struct Machine {
-    /// Run in the background, also after a reboot: install and start units for systemd
+    /// Install and start systemd units, to run in the background and at boot
     #[arg(long, conflicts_with_all = ["data_dir", "log"])]
     pub systemd: bool,
-    /// Address at which the other machines reach this one; a new one moves the machine [default:
-    /// taken from its routes]
+    /// Address at which other machines reach this one; pass a new one to change it [default:
+    /// detected from the routing table]
     #[arg(long, value_name = "IP")]
     pub address: Option<IpAddr>,
-    /// New addresses of machines, if this one no longer reaches any manager
+    /// New addresses of other machines, if this one can no longer reach any manager
     #[arg(long, value_name = "NAME=IP,...", value_delimiter = ',', value_parser = moved_machine)]
     pub moved: Vec<(String, IpAddr)>,
-    /// Do not require root, a container runtime, nftables and cgroups; processes need none of them
+    /// Skip the checks for root, a container runtime, nftables and cgroups, which only containers
+    /// need
     #[arg(long)]
     pub skip_container_checks: bool,
-    /// Name of this machine, unique in the cluster [default: its host name]
+    /// Name of this machine, unique in the cluster [default: the hostname]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// Directory for all data
+    /// Data directory
     #[arg(long, value_name = "DIR", default_value = "/var/lib/seaworthy")]
     pub data_dir: PathBuf,
-    /// Use PORT+1 (HTTP), +101 (managers), +201 (worker), +301 (Kafka) and +401 (etcd) [default:
-    /// 8001, 8101, 8201, 9092 and 2379]
+    /// Base port: use PORT+1 (HTTP), +101 (managers), +201 (worker), +301 (Kafka) and +401 (etcd)
+    /// [default: 8001, 8101, 8201, 9092 and 2379]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65_000))]
     pub port_base: Option<u16>,
     /// Log level or filter for standard error
     #[arg(long, default_value = "warn", value_name = "FILTER")]
     pub log: String,
-    /// Further flags of `worker start`, such as --label zone=north; they are kept for later starts
+    /// Extra flags for `worker start`, such as --label zone=north; they are saved for later starts
     #[arg(last = true, value_name = "WORKER_FLAGS")]
     pub worker_flags: Vec<String>,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Join {
-    /// A manager of the cluster
+    /// Address of a manager of the cluster
     #[arg(value_name = "HOST[:PORT]", value_parser = manager_address, requires = "invitation")]
     pub manager: Option<String>,
-    /// As printed by `init` or `cluster invite`; - to read it from standard input
+    /// Invitation printed by `init` or `cluster invite`; - for standard input
     #[arg(value_name = "INVITATION")]
     pub invitation: Option<String>,
-    /// Do not become a manager, also if the cluster has fewer than three
+    /// Join only as a worker, even if the cluster has fewer than three managers
     #[arg(long)]
     pub worker_only: bool,
     #[command(flatten)]
@@ -65,13 +66,14 @@ pub struct Join {
 
 #[derive(Clone, Debug, Args)]
 pub struct Leave {
-    /// Leave also with volumes: their services stop
+    /// Leave even if this machine has volumes; the services that use them stop
     #[arg(long)]
     pub force: bool,
-    /// Afterwards, delete all its data, including volumes; it can then join any cluster
+    /// Delete all of this machine's data afterwards, including volumes, so that it can join any
+    /// cluster
     #[arg(long)]
     pub delete_volumes: bool,
-    /// Directory for all data
+    /// Data directory
     #[arg(long, value_name = "DIR", default_value = "/var/lib/seaworthy")]
     pub data_dir: PathBuf,
 }

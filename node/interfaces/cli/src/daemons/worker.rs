@@ -32,20 +32,20 @@ Signals:
   TERM, INT  stop the worker, exit with code 0
   QUIT       move tasks to other workers, stop the rest, exit with code 0
 
-Tasks keep running while the worker is stopped, and it takes them over at the next start. Only tasks
-with a lease stop with the worker. --stop-tasks stops all tasks.")]
+Tasks keep running while the worker is stopped, and it reattaches to them when it restarts. Only
+tasks with a lease stop with the worker, unless --stop-tasks is set.")]
     Start(Box<Start>),
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Start {
-    /// Managers to contact first; the worker learns the others from them
+    /// Managers to contact first; the worker discovers the others through them
     #[arg(long, value_delimiter = ',', value_name = "URL,...", required = true)]
     pub join: Vec<String>,
     /// Join token; visible to other users of this machine [env: SEAWORTHY_TOKEN]
     #[arg(long, value_name = "TOKEN", conflicts_with = "token_file")]
     pub token: Option<String>,
-    /// File with the join token; - for standard input
+    /// File containing the join token; - for standard input
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<String>,
     /// Name of the worker, unique in the cluster
@@ -57,50 +57,50 @@ pub struct Start {
     /// Listen address of the worker's HTTP API
     #[arg(long, value_name = "HOST:PORT")]
     pub listen: String,
-    /// Address for managers to reach the worker [default: the listen address]
+    /// Address at which managers reach the worker [default: the listen address]
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise: Option<String>,
-    /// Further host names that clients such as Prometheus use for the worker
+    /// Additional hostnames that clients such as Prometheus use to reach the worker
     #[arg(long, value_delimiter = ',', value_name = "NAME,...")]
     pub hosts: Vec<String>,
-    /// Address on which published ports listen [default: all, with IPv4 and IPv6; with a loopback
-    /// --listen, its host]
+    /// Address that published ports listen on [default: all IPv4 and IPv6 addresses, or the host of
+    /// --listen if that is a loopback address]
     #[arg(long, value_name = "ADDRESS")]
     pub publish_address: Option<String>,
-    /// Ports for tasks behind published ports; other workers must reach them
+    /// Port range for the tasks behind published ports; must be reachable from other workers
     #[arg(long, value_name = "FIRST-LAST", value_parser = port_range, default_value = "20000-29999")]
     pub task_ports: RangeInclusive<u16>,
-    /// Ports of other programs on this machine. No service is published on them here, also while
-    /// they are free
+    /// Ports reserved for other programs on this machine; services are never published on them
+    /// here, even while they are free
     #[arg(long, value_delimiter = ',', value_name = "PORT,...")]
     pub reserved_ports: Vec<u16>,
-    /// Addresses for containers; needs root, ip and nft. host: containers share the network of the
-    /// machine. auto: 10.212.0.0/15 if possible; otherwise root refuses containers, and other users
-    /// get host
+    /// Address range for containers; requires root, ip and nft. With host, containers share the
+    /// machine's network. With auto, 10.212.0.0/15 is used if possible; otherwise a root worker
+    /// rejects containers, and a non-root worker falls back to host
     #[arg(long, value_name = "CIDR|host|auto", default_value = "auto")]
     pub container_network: NetworkMode,
-    /// Initial label; repeat for several
+    /// Initial label; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
     pub label: Vec<(String, String)>,
-    /// CPUs for tasks, such as 2 or 0.5 [default: all CPUs of the machine]
+    /// CPUs available to tasks, such as 2 or 0.5 [default: all CPUs of the machine]
     #[arg(long, value_name = "COUNT", value_parser = cpu_milli)]
     pub cpu: Option<u64>,
-    /// Memory for tasks, such as 512MiB or 4GiB [default: all memory of the machine]
+    /// Memory available to tasks, such as 512MiB or 4GiB [default: all memory of the machine]
     #[arg(long, value_name = "BYTES", value_parser = memory_bytes)]
     pub memory: Option<u64>,
-    /// Container runtime [default: the first of crun and runc in PATH]
+    /// Container runtime [default: crun or else runc, from PATH]
     #[arg(long, value_name = "PROGRAM")]
     pub runtime: Option<PathBuf>,
-    /// Registry credentials in the format of `docker login` (config.json); read again for each pull
+    /// Registry credentials in the format of `docker login` (config.json); reloaded for each pull
     #[arg(long, value_name = "FILE")]
     pub registry_credentials: Option<PathBuf>,
     /// Maximum size of an unpacked image, such as 40GiB [default: 16GiB]
     #[arg(long, value_name = "BYTES", value_parser = memory_bytes)]
     pub image_size_max: Option<u64>,
-    /// Disk space that image pulls leave free [default: 10% of the disk, from 320MiB to 2GiB]
+    /// Disk space that image pulls leave free [default: 10% of the disk, between 320MiB and 2GiB]
     #[arg(long, value_name = "BYTES", value_parser = memory_bytes)]
     pub disk_reserve: Option<u64>,
-    /// Directory for the secrets of tasks; must be in memory (tmpfs), never on a disk
+    /// Directory for task secrets; must be in memory (tmpfs), never on disk
     #[arg(long, value_name = "DIR", default_value = worker::files::secret_files::BASE)]
     pub secrets_dir: PathBuf,
     /// Stop all tasks when the worker stops

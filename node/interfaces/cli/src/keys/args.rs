@@ -46,42 +46,43 @@ Examples:
         #[arg(value_name = "FILE", default_value = "-")]
         file: String,
     },
-    /// Discard the history up to and including a revision
+    /// Compact the history up to and including a revision
     Compact {
         /// Last revision to discard
         revision: u64,
     },
-    /// Copy a running etcd into this cluster, with revisions, versions and leases
+    /// Import the keys of a running etcd cluster, with their revisions, versions and leases
     #[command(after_help = "\
 Example:
   seaworthy kv import https://10.0.0.1:2379 --cacert ca.crt --cert client.crt --key client.key
 
-Stop the programs that write to etcd first. This cluster must have no keys. It shows none and
-accepts none until all have arrived. etcd is only read. After an interruption, run this again.")]
+Stop all clients that write to etcd first. This cluster must have no keys, and it neither serves nor
+accepts keys until the import is complete. The import only reads from etcd. If it is interrupted,
+run it again.")]
     Import(Import),
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Import {
-    /// Client URL of one member of etcd
+    /// Client URL of an etcd member
     #[arg(required_unless_present = "cancel")]
     pub url: Option<String>,
-    /// Authority of etcd's certificate
+    /// CA certificate for verifying etcd's certificate
     #[arg(long, value_name = "FILE")]
     pub cacert: Option<String>,
     /// Client certificate for etcd
     #[arg(long, value_name = "FILE", requires = "key")]
     pub cert: Option<String>,
-    /// Private key of that certificate
+    /// Private key of the client certificate
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<String>,
-    /// User of etcd, whose password is in ETCDCTL_PASSWORD
+    /// etcd user name; the password is read from ETCDCTL_PASSWORD
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
-    /// For a trial: go on although etcd is written to; the copy lacks those writes
+    /// Continue even if etcd receives writes, which the import will miss; for trial runs
     #[arg(long)]
     pub accept_loss: bool,
-    /// Give up an interrupted import, so that this cluster accepts keys again
+    /// Cancel an interrupted import, so that this cluster accepts writes to keys again
     #[arg(long, conflicts_with = "url")]
     pub cancel: bool,
 }
@@ -98,9 +99,9 @@ pub struct Conditions {
 
 #[derive(Clone, Debug, Args)]
 pub struct Put {
-    /// The key
+    /// Key to write
     pub key: String,
-    /// The value; - for standard input
+    /// Value to write; - for standard input
     #[arg(allow_hyphen_values = true)]
     pub value: String,
     /// Attach the key to this lease
@@ -122,14 +123,14 @@ pub struct Freshness {
     #[arg(long, value_name = "LEVEL", value_parser = one_of::<ConsistencyName>(&["linearizable", "bounded", "local"]))]
     #[arg(hide_possible_values = true)]
     pub consistency: Option<ConsistencyName>,
-    /// Maximum age of the data with --consistency bounded
+    /// Maximum staleness with --consistency bounded, such as 5s
     #[arg(long, value_name = "TIME", value_parser = duration_ms)]
     pub max_age: Option<u64>,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Get {
-    /// The key
+    /// Key to read
     pub key: String,
     /// Print only the value, without a trailing newline
     #[arg(long)]
@@ -143,9 +144,9 @@ pub struct Get {
 
 #[derive(Clone, Debug, Args)]
 pub struct Delete {
-    /// The key or prefix
+    /// Key to delete or, with --prefix, key prefix
     pub key: String,
-    /// Delete all keys that start with this prefix
+    /// Delete all keys that start with KEY
     #[arg(long)]
     pub prefix: bool,
     #[command(flatten)]
@@ -211,13 +212,13 @@ pub enum Lease {
     },
     /// Renew a lease
     Keepalive {
-        /// Lease id
+        /// Lease ID
         #[arg(value_parser = parse_id)]
         id: u64,
     },
     /// Revoke a lease and delete its keys
     Revoke {
-        /// Lease id
+        /// Lease ID
         #[arg(value_parser = parse_id)]
         id: u64,
     },

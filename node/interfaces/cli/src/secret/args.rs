@@ -22,12 +22,12 @@ Tasks read the secret from a file in the directory $SEAWORTHY_SECRETS (in contai
         #[arg(long, value_name = "STACK")]
         stack: Option<String>,
     },
-    /// Set a new value of a secret
+    /// Update the value of a secret
     #[command(after_help = "\
 Running tasks keep the old value. To give all tasks of a service the new one, start a rollout:
   seaworthy service restart web")]
     Update {
-        /// The secret
+        /// Name of the secret
         name: String,
         #[command(flatten)]
         source: Source,
@@ -35,15 +35,15 @@ Running tasks keep the old value. To give all tasks of a service the new one, st
     /// List secrets, without their values
     #[command(visible_alias = "list")]
     Ls,
-    /// Show the version and the users of a secret, never its value
+    /// Show a secret's version and what uses it, but never its value
     Inspect {
-        /// The secret
+        /// Name of the secret
         name: String,
     },
     /// Remove a secret that no service uses
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {
-        /// The secret
+        /// Name of the secret
         name: String,
     },
 }
@@ -51,13 +51,13 @@ Running tasks keep the old value. To give all tasks of a service the new one, st
 #[derive(Clone, Args)]
 #[group(required = true, multiple = false)]
 pub struct Source {
-    /// Read the value from a file, including a trailing newline; - for standard input
+    /// Read the value from a file, including any trailing newline; - for standard input
     #[arg(long, value_name = "FILE")]
     pub from_file: Option<String>,
     /// Read the value from standard input
     #[arg(long)]
     pub from_stdin: bool,
-    /// The value itself; it stays in the shell history
+    /// Use this value; it remains in your shell history
     #[arg(long, value_name = "VALUE")]
     pub from_literal: Option<String>,
 }

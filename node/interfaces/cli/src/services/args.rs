@@ -17,34 +17,34 @@ Examples:
   seaworthy service create db --volume data:/data -- sh -c 'exec db --dir $SEAWORTHY_VOLUME_DATA'
   seaworthy service create db --image postgres:17 --volume data:/var/lib/postgresql/data
 
-Without an image, nothing is mounted at the target of a volume. Its path is in a variable: for the
-volume `data` in SEAWORTHY_VOLUME_DATA.
+Without an image, a volume is not mounted at its target. Its path is passed in an environment
+variable instead, such as SEAWORTHY_VOLUME_DATA for the volume `data`.
 
 FILE is a specification in TOML, YAML or JSON, or a Compose file; - for standard input. Flags
 override the file. To run a Compose file as a stack, use `seaworthy apply`.")]
     Create(Box<Create>),
-    /// Create the services of a file, or update those that exist
+    /// Create or update the services in a file
     #[command(after_help = "\
 Examples:
   seaworthy service apply web.toml --wait
 
-Repeating it changes nothing, unless the tag of an image has moved. It overwrites changes that others
-have made since: to notice them, use `service update`. To run a Compose file as a stack, use
-`seaworthy apply`.")]
+Applying the same file again changes nothing, unless an image tag has moved. It overwrites changes
+that others have made in the meantime; to detect those, use `service update`. To run a Compose file
+as a stack, use `seaworthy apply`.")]
     Apply(Apply),
     /// List services
     #[command(visible_alias = "list")]
     Ls,
     /// Show a service and its specification
     Inspect {
-        /// The service
+        /// Name of the service
         name: String,
     },
     /// List the tasks of a service, or of all services
     Ps {
-        /// The service [default: all services]
+        /// Name of the service [default: all services]
         name: Option<String>,
-        /// Include ended tasks
+        /// Include terminated tasks
         #[arg(long, short)]
         all: bool,
     },
@@ -63,43 +63,43 @@ Examples:
 A list flag (-p, --route, --upstream, --volume, --secret, --constraint, --spread) replaces the whole
 list. The update fails if somebody else changes the service at the same time.")]
     Update(Box<Update>),
-    /// Roll back to the previous version, or to an earlier one
+    /// Roll back a service to its previous version, or to an earlier one
     ///
-    /// The service keeps its replicas, and limits for calls that were set without a rollout.
+    /// The service keeps its replica count, and any traffic limits that were set without a rollout.
     Rollback {
-        /// The service
+        /// Name of the service
         name: String,
-        /// One of the versions that `service inspect` lists
+        /// Version to roll back to, as listed by `service inspect`
         #[arg(long, value_name = "VERSION")]
         to_version: Option<u64>,
         #[command(flatten)]
         wait: Wait,
     },
-    /// Replace all tasks step by step, as a rollout does; run a job again
+    /// Replace all tasks in a rolling restart, or run a job again
     Restart {
-        /// The service
+        /// Name of the service
         name: String,
         #[command(flatten)]
         wait: Wait,
     },
-    /// Run a program in a running task
+    /// Run a command in a running task
     Exec(crate::services::args::Exec),
     /// Move tasks, one at a time, until they are spread evenly
     Rebalance {
-        /// The service
+        /// Name of the service
         name: String,
         #[command(flatten)]
         wait: Wait,
     },
     /// Pause a running rollout
     Pause {
-        /// The service
+        /// Name of the service
         name: String,
     },
     /// Resume a paused rollout
     #[command(visible_alias = "resume")]
     Continue {
-        /// The service
+        /// Name of the service
         name: String,
     },
     /// Show the logs of a service or a task
@@ -112,26 +112,26 @@ Examples:
 
 With several tasks, each line starts with service, slot and node.")]
     Logs(Logs),
-    /// Show calls, latency and error budgets; stop and resume the calls to a service
+    /// Show traffic, latency and error budgets, or stop and resume the traffic to a service
     Traffic(crate::traffic::args::Traffic),
     /// Explain why tasks are pending, were moved or failed
     Explain(Explain),
     /// Show what a file would change, without applying it
     #[command(after_help = "Example:\n  seaworthy service plan web.toml")]
     Plan(Plan),
-    /// Convert a Compose file to specifications and report its unsupported keys
+    /// Convert a Compose file to service specifications, and report unsupported keys
     #[command(after_help = "Example:\n  seaworthy service convert compose.yaml > web.toml")]
     Convert {
         /// Specification or Compose file
         file: String,
-        /// Ignore unsupported keys of a Compose file and report them
+        /// Report unsupported Compose keys instead of failing
         #[arg(long)]
         ignore_unsupported: bool,
     },
     /// Remove services and stop their tasks
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {
-        /// The services
+        /// Names of the services
         #[arg(required = true)]
         names: Vec<String>,
         #[command(flatten)]
@@ -141,36 +141,36 @@ With several tasks, each line starts with service, slot and node.")]
 
 #[derive(Clone, Debug, Args)]
 pub struct Logs {
-    /// Service or stack, slot of a service (web.1), or task id
+    /// Service, stack, service slot (web.1) or task ID
     #[arg(value_name = "NAME|NAME.SLOT|TASK")]
     pub name: String,
     /// Whether `name` is a stack, also if a service has that name.
     #[arg(skip)]
     pub is_stack: bool,
-    /// Keep printing new output
+    /// Follow the log output
     #[arg(long, short)]
     pub follow: bool,
     /// Number of lines to show from the end of each task's output [default: 100]
     #[arg(long, value_name = "N", conflicts_with = "since")]
     pub tail: Option<u64>,
-    /// Show output since this long ago, such as 10m; may include up to 5s more
+    /// Show logs newer than this duration, such as 10m; may include up to 5s more
     #[arg(long, value_name = "TIME", value_parser = crate::args::duration)]
     pub since: Option<Duration>,
-    /// Begin each line with its time
+    /// Show timestamps
     #[arg(long, short)]
     pub timestamps: bool,
     /// Show only stdout or stderr [default: both]
     #[arg(long, value_name = "STREAM", value_parser = ["stdout", "stderr"])]
     #[arg(hide_possible_values = true)]
     pub stream: Option<String>,
-    /// Include ended tasks
+    /// Include terminated tasks
     #[arg(long, short)]
     pub all: bool,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Explain {
-    /// The service
+    /// Name of the service
     pub name: String,
     /// Show all tasks and all events
     #[arg(long, short)]
@@ -184,7 +184,7 @@ pub struct Plan {
     /// Override the number of replicas
     #[arg(long, short = 'n', value_name = "N")]
     pub replicas: Option<u32>,
-    /// Ignore unsupported keys of a Compose file and report them
+    /// Report unsupported Compose keys instead of failing
     #[arg(long)]
     pub ignore_unsupported: bool,
     #[command(flatten)]
@@ -193,16 +193,16 @@ pub struct Plan {
 
 #[derive(Clone, Debug, Args)]
 pub struct Events {
-    /// Show the audit log: who changed what, and who was refused; as JSON, one entry per line
+    /// Show the audit log of changes and denied requests; as JSON, one entry per line
     #[arg(long, conflicts_with = "task")]
     pub audit: bool,
     /// Keep printing new events
     #[arg(long, short)]
     pub follow: bool,
-    /// Show only events of this service (name or id)
+    /// Show only events of this service (name or ID)
     #[arg(long, value_name = "NAME")]
     pub service: Option<String>,
-    /// Show only events of this node (name or id)
+    /// Show only events of this node (name or ID)
     #[arg(long, value_name = "NAME")]
     pub node: Option<String>,
     /// Show only events of this task
@@ -221,7 +221,7 @@ pub struct Wait {
     /// Wait until the change is complete
     #[arg(long, short)]
     pub wait: bool,
-    /// Timeout of --wait
+    /// Timeout for --wait
     #[arg(long, value_name = "TIME", value_parser = duration, requires = "wait")]
     #[arg(default_value = "120s")]
     pub wait_timeout: Duration,
@@ -229,10 +229,10 @@ pub struct Wait {
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct Files {
-    /// Specification or Compose file with any file name
+    /// Specification or Compose file, regardless of its extension
     #[arg(long, short, value_name = "FILE")]
     pub file: Option<String>,
-    /// Ignore unsupported keys of a Compose file and report them
+    /// Report unsupported Compose keys instead of failing
     #[arg(long)]
     pub ignore_unsupported: bool,
 }
@@ -257,7 +257,7 @@ pub struct Create {
 pub struct Apply {
     /// Specification or Compose file; - for standard input
     pub file: String,
-    /// Ignore unsupported keys of a Compose file and report them
+    /// Report unsupported Compose keys instead of failing
     #[arg(long)]
     pub ignore_unsupported: bool,
     #[command(flatten)]
@@ -268,7 +268,7 @@ pub struct Apply {
 
 #[derive(Clone, Debug, Args)]
 pub struct Update {
-    /// The service
+    /// Name of the service
     pub name: String,
     /// File that replaces the whole specification
     #[arg(value_name = "FILE", conflicts_with = "file")]
@@ -305,12 +305,12 @@ fn task(text: &str) -> Result<u64, String> {
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "CPU is measured for one second; 100% is one core.")]
 pub struct Top {
-    /// The service [default: all services]
+    /// Name of the service [default: all services]
     pub service: Option<String>,
     /// Show only the tasks on this node
     #[arg(long, value_name = "NAME")]
     pub node: Option<String>,
-    /// What each line shows
+    /// Group usage by task, service or node
     #[arg(long, value_enum, default_value = "task")]
     pub by: Grouping,
 }
@@ -331,23 +331,23 @@ Examples:
   seaworthy service exec web -it -- sh
   seaworthy service exec web --all -- nginx -s reload
 
-The program has the user, variables and files of the task. The exit code is that of the program;
-with --all, that of the first task in which it failed. It is killed 30s after this command is
-interrupted.")]
+The command runs with the task's user, environment and files. Its exit code is passed through; with
+--all, the exit code comes from the first task in which it failed. If you interrupt `service exec`,
+the command is killed after 30s.")]
 pub struct Exec {
-    /// Service (its first running task), slot of a service (web.1), or task id
+    /// Service (its first running task), service slot (web.1) or task ID
     #[arg(value_name = "NAME|NAME.SLOT|TASK")]
     pub name: String,
-    /// Pass standard input to the program
+    /// Pass standard input to the command
     #[arg(long, short = 'i')]
     pub stdin: bool,
-    /// Give the program a terminal, for a shell with -it; needs a container
+    /// Allocate a pseudo-TTY, such as for a shell with -it; requires a container
     #[arg(long, short, conflicts_with = "all")]
     pub tty: bool,
     /// Run in all running tasks of the service; each line starts with service, slot and node
     #[arg(long, short)]
     pub all: bool,
-    /// Program and arguments
+    /// Command and arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<String>,
 }

@@ -8,29 +8,29 @@ const HEADING: &str = "Container";
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct ContainerFlags {
-    /// Argument for the image's entrypoint; repeat for several
+    /// Argument for the image's entrypoint; repeatable
     #[arg(long, value_name = "ARG", allow_hyphen_values = true, help_heading = HEADING)]
     pub arg: Vec<String>,
-    /// User of the container [default: that of the image]
+    /// User to run the container as [default: the image's user]
     #[arg(long, value_name = "USER[:GROUP]", help_heading = HEADING)]
     pub user: Option<String>,
-    /// Make the image's files read-only
+    /// Mount the container's root filesystem read-only
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", help_heading = HEADING)]
     pub read_only: Option<bool>,
-    /// Mount a directory in memory
+    /// Mount a tmpfs (in-memory) directory
     #[arg(long, value_name = "TARGET[:size=SIZE]", value_parser = Tmpfs::parse, help_heading = HEADING)]
     pub tmpfs: Vec<Tmpfs>,
-    /// Mount a file or directory of the worker
+    /// Bind mount a file or directory from the worker
     #[arg(long, value_name = "SOURCE:TARGET[:ro]", value_parser = bind, help_heading = HEADING)]
     pub bind: Vec<Bind>,
-    /// Add a capability, such as NET_ADMIN
+    /// Add a Linux capability, such as NET_ADMIN
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     pub cap_add: Vec<String>,
-    /// Drop a capability, or ALL
+    /// Drop a Linux capability, or ALL
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     pub cap_drop: Vec<String>,
-    /// Secret with credentials for the registry, in the format of Docker's config.json
+    /// Secret containing registry credentials, in the format of Docker's config.json
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     pub registry_secret: Option<String>,
 }

@@ -28,19 +28,20 @@ const SHORT_DIGEST_LEN: usize = 12;
 
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub struct PinFlags {
-    /// When to ask the registry for the digest of an image's tag
+    /// When to resolve an image tag to a digest at the registry
     #[arg(long, value_name = "WHEN", value_enum, default_value = "always")]
     pub resolve_image: Resolve,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Resolve {
-    /// Without an answer, warn and keep the digest that the service has for this tag
+    /// Always resolve; if the registry does not respond, warn and keep the service's digest for
+    /// this tag
     #[default]
     Always,
-    /// Without an answer, fail
+    /// Always resolve; fail if the registry does not respond
     Required,
-    /// Only if the service has no digest for this tag yet
+    /// Resolve only if the service has no digest for this tag yet
     Changed,
     /// Store the tag; each worker resolves it for each task
     Never,

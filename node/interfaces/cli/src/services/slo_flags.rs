@@ -9,33 +9,33 @@ use service::policy::Feature;
 use service::slo::{Objective, Slo};
 use service::units::time_ms;
 
-const HEADING: &str = "Objective, ramp and degradation";
+const HEADING: &str = "SLO, traffic ramp and degradation";
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct SloFlags {
-    /// Share of the calls that must be good, such as 99.9
+    /// Service level objective (SLO): percentage of requests that must succeed, such as 99.9
     #[arg(long, value_name = "PERCENT", help_heading = HEADING)]
     pub slo: Option<Objective>,
-    /// Window of the objective [default: 30d]
+    /// Time window of the SLO [default: 30d]
     #[arg(long, value_name = "TIME", value_parser = time_ms, help_heading = HEADING)]
     pub slo_window: Option<u64>,
-    /// Slower calls are bad too; 0s for no limit
+    /// Count slower requests as failures; 0s for no limit
     #[arg(long, value_name = "TIME", value_parser = time_ms, help_heading = HEADING)]
     pub slo_latency: Option<u64>,
-    /// Remove the objective
+    /// Remove the SLO
     #[arg(long, conflicts_with = "slo", help_heading = HEADING)]
     pub no_slo: bool,
-    /// Move calls to a new version in checked steps (10, 25, 50, 75, 100 %): on or off (default)
+    /// Shift traffic to a new version in checked steps (10, 25, 50, 75, 100%): on or off (default)
     #[arg(long, value_name = "on|off", value_parser = on_off(), help_heading = HEADING)]
     #[arg(hide_possible_values = true)]
     pub ramp: Option<bool>,
-    /// Priority for degradation levels: critical, normal (default) or low
+    /// Priority class for degradation levels: critical, normal (default) or low
     #[arg(long, value_name = "CLASS", value_parser = class, help_heading = HEADING)]
     pub class: Option<Class>,
-    /// Refuse all calls while this feature is off
+    /// Reject all requests while this feature is disabled
     #[arg(long, value_name = "[CATEGORY/]NAME", help_heading = HEADING)]
     pub feature: Option<Feature>,
-    /// Remove the feature
+    /// Remove the feature from the service
     #[arg(long, conflicts_with = "feature", help_heading = HEADING)]
     pub no_feature: bool,
 }

@@ -18,17 +18,17 @@ const ROLLOUT_HEADING: &str = "Rollouts";
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct SpecFlags {
-    /// Container image; without one, COMMAND runs as a process of the worker's machine
+    /// Container image; without one, COMMAND runs as a process on the worker's machine
     #[arg(long, value_name = "IMAGE", help_heading = SERVICE_HEADING)]
     pub image: Option<String>,
     /// Number of replicas
     #[arg(long, short = 'n', value_name = "N", help_heading = SERVICE_HEADING)]
     pub replicas: Option<u32>,
-    /// replicated (default), or global: one task on each matching worker
+    /// Service mode: replicated (default), or global for one task on each matching worker
     #[arg(long, value_name = "MODE", value_parser = one_of::<Mode>(&["replicated", "global"]), help_heading = SERVICE_HEADING)]
     #[arg(hide_possible_values = true)]
     pub mode: Option<Mode>,
-    /// Set an environment variable; repeat for several
+    /// Set an environment variable; repeatable
     #[arg(long, short, value_name = "KEY=VALUE", value_parser = pair, help_heading = SERVICE_HEADING)]
     pub env: Vec<(String, String)>,
     /// Remove an environment variable
@@ -37,45 +37,46 @@ pub struct SpecFlags {
     /// Working directory
     #[arg(long, value_name = "DIR", help_heading = SERVICE_HEADING)]
     pub workdir: Option<String>,
-    /// Run only at these times (cron, UTC), such as "30 2 * * *"
+    /// Run on a cron schedule (UTC), such as "30 2 * * *"
     #[arg(long, value_name = "TIMES", help_heading = SERVICE_HEADING)]
     pub schedule: Option<String>,
-    /// Set a label; repeat for several
+    /// Set a label; repeatable
     #[arg(long, short, value_name = "KEY=VALUE", value_parser = pair, help_heading = SERVICE_HEADING)]
     pub label: Vec<(String, String)>,
     /// Remove a label
     #[arg(long, value_name = "KEY", help_heading = SERVICE_HEADING)]
     pub label_rm: Vec<String>,
-    /// Publish a port on every worker; tasks without an image listen on $PORT. With /host, only the
-    /// workers of the tasks answer, and the task listens on the port itself. After 127.0.0.1:, only
-    /// programs on the machines of the workers reach it
+    /// Publish a port on every worker; tasks without an image listen on $PORT. With /host, the task
+    /// listens on the port directly, and only on its own worker. With the prefix 127.0.0.1:, the
+    /// port is reachable only from the workers' own machines
     #[arg(long, short, value_name = "PORT[:TARGET][/udp|/host]", value_parser = port, help_heading = PLACEMENT_HEADING)]
     pub publish: Vec<Port>,
-    /// Forward HTTP requests from every worker to the port TARGET; HTTPS with a SECRET that has
-    /// the certificate and its key, or with `acme` for one from Let's Encrypt.
-    /// TARGET:low and TARGET:critical set the class for shedding
+    /// Route HTTP requests from every worker to port TARGET. For HTTPS, give a SECRET containing
+    /// the certificate and its key, or `acme` to use Let's Encrypt. TARGET:low and TARGET:critical
+    /// set the class for load shedding
     #[arg(long, value_name = "HOST[:PORT][/PATH]=TARGET[,SECRET]", help_heading = PLACEMENT_HEADING)]
     pub route: Vec<service::spec::Route>,
     /// Give tasks without an image the address of a service: db:5432 sets SEAWORTHY_ADDRESS_DB_5432
     #[arg(long, value_name = "SERVICE:PORT", help_heading = PLACEMENT_HEADING)]
     pub upstream: Vec<String>,
-    /// Let tasks without an image resolve the names of services; their workers must run as root
+    /// Let tasks without an image resolve service names; their workers must run as root
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", help_heading = PLACEMENT_HEADING)]
     pub cluster_dns: Option<bool>,
-    /// Never run a task twice: it stops with its worker's process, and within 30 s without managers
+    /// Never run two instances of a task: it stops when its worker's process exits, and within 30s
+    /// of losing contact with the managers
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", help_heading = PLACEMENT_HEADING)]
     pub lease: Option<bool>,
-    /// Use a lease of this length, from 10s to 30s. A shorter one speeds up a failover
+    /// Use a lease of this duration, from 10s to 30s; a shorter lease speeds up failover
     #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = PLACEMENT_HEADING)]
     pub lease_duration: Option<u64>,
     /// Wait this long for a lost task to return before it is replaced
     #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = PLACEMENT_HEADING)]
     pub failover_delay: Option<u64>,
-    /// Mount a volume for one task at a time or, with :shared, for all tasks of its worker. Without
-    /// an image, the task finds it at the path in SEAWORTHY_VOLUME_NAME instead. Other options:
-    /// ro, replicated, and per-replica for a volume NAME-SLOT for each replica
+    /// Mount a volume for one task at a time or, with :shared, for all tasks on its worker. Tasks
+    /// without an image find it at the path in SEAWORTHY_VOLUME_NAME instead. Other options are ro,
+    /// replicated, and per-replica, which gives each replica its own volume NAME-SLOT
     #[arg(long, value_name = "NAME:TARGET[:OPTION,...]", value_parser = mount, help_heading = PLACEMENT_HEADING)]
     pub volume: Vec<service::spec::Mount>,
     /// Provide a secret to the tasks as a file [default name: the name of the secret]
@@ -103,10 +104,10 @@ pub struct SpecFlags {
     /// Memory to reserve, such as 256MiB
     #[arg(long, value_name = "SIZE", value_parser = bytes, help_heading = PLACEMENT_HEADING)]
     pub reserve_memory: Option<u64>,
-    /// CPU limit
+    /// CPU limit, such as 0.5 or 250m
     #[arg(long, value_name = "CPUS", value_parser = cpu, help_heading = PLACEMENT_HEADING)]
     pub limit_cpu: Option<u64>,
-    /// Memory limit
+    /// Memory limit, such as 256MiB
     #[arg(long, value_name = "SIZE", value_parser = bytes, help_heading = PLACEMENT_HEADING)]
     pub limit_memory: Option<u64>,
     /// Health check: GET must return a status below 400
@@ -121,35 +122,35 @@ pub struct SpecFlags {
     /// Disable the health check
     #[arg(long, group = "check", help_heading = HEALTH_HEADING)]
     pub no_health: bool,
-    /// Time between two checks
+    /// Time between health checks
     #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = HEALTH_HEADING)]
     pub health_interval: Option<u64>,
-    /// Timeout of one check
+    /// Timeout of each health check
     #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = HEALTH_HEADING)]
     pub health_timeout: Option<u64>,
-    /// Consecutive failures until a task counts as unhealthy
+    /// Consecutive failures before a task is considered unhealthy
     #[arg(long, value_name = "N", help_heading = HEALTH_HEADING)]
     pub health_retries: Option<u32>,
-    /// Time after the start during which failures do not count
+    /// Startup period during which failed checks are not counted
     #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = HEALTH_HEADING)]
     pub health_start_period: Option<u64>,
     /// Restart policy: never, on-failure or always (default)
     #[arg(long, value_name = "WHEN", value_parser = one_of::<RestartCondition>(&["never", "on-failure", "always"]), help_heading = HEALTH_HEADING)]
     #[arg(hide_possible_values = true)]
     pub restart: Option<RestartCondition>,
-    /// Delay before the first restart; doubles with each further one
+    /// Delay before the first restart; doubles with each restart
     #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = HEALTH_HEADING)]
     pub restart_delay: Option<u64>,
-    /// Restarts on one worker until the task counts as failed; 0 for no limit
+    /// Restarts on one worker before the task is considered failed; 0 for no limit
     #[arg(long, value_name = "N", help_heading = HEALTH_HEADING)]
     pub restart_attempts: Option<u32>,
     /// Time between the stop signal and SIGKILL
     #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = HEALTH_HEADING)]
     pub stop_grace: Option<u64>,
-    /// Signal that stops a task, such as SIGINT [default: that of the image, or SIGTERM]
+    /// Signal that stops a task, such as SIGINT [default: the image's stop signal, or SIGTERM]
     #[arg(long, value_name = "SIGNAL", value_parser = StopSignal::parse, help_heading = HEALTH_HEADING)]
     pub stop_signal: Option<StopSignal>,
-    /// On a standby site: cold (nothing), prepared (pulls the image; default) or warm (runs it)
+    /// Mode on a standby site: cold (do nothing), prepared (pull the image; default) or warm (run)
     #[arg(long, value_name = "MODE", value_parser = Standby::parse, help_heading = PLACEMENT_HEADING)]
     pub standby: Option<Standby>,
     /// Order when a task is replaced: start-first (default) or stop-first
@@ -159,10 +160,10 @@ pub struct SpecFlags {
     /// Maximum number of extra tasks during a rollout
     #[arg(long, value_name = "N", help_heading = ROLLOUT_HEADING)]
     pub update_surge: Option<u32>,
-    /// Maximum number of missing tasks during a rollout
+    /// Maximum number of unavailable tasks during a rollout
     #[arg(long, value_name = "N", help_heading = ROLLOUT_HEADING)]
     pub update_unavailable: Option<u32>,
-    /// Delay between two steps
+    /// Delay between rollout steps
     #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = ROLLOUT_HEADING)]
     pub update_delay: Option<u64>,
     /// How long a new task must run to count as successful

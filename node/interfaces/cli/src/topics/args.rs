@@ -25,7 +25,7 @@ Examples:
         /// Replication factor [default: 3; 1 if there are fewer than 3 managers]
         #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         replicas: Option<u32>,
-        /// Settings that differ from the defaults
+        /// Topic settings that override the defaults
         #[arg(value_name = "SETTING=VALUE")]
         settings: Vec<String>,
     },
@@ -35,10 +35,10 @@ Examples:
     /// Show a topic: its settings, and the leader, replicas and offsets of each partition
     #[command(visible_alias = "describe")]
     Inspect {
-        /// The topic
+        /// Name of the topic
         name: String,
     },
-    /// Change settings or the number of replicas, or add partitions
+    /// Change a topic's settings or replication factor, or add partitions
     #[command(after_help = "\
 Examples:
   seaworthy topic set orders retention.ms=3600000
@@ -46,35 +46,35 @@ Examples:
   seaworthy topic set orders --partitions 12")]
     #[command(group = ArgGroup::new("change").args(["partitions", "replicas", "settings"]).required(true).multiple(true))]
     Set {
-        /// The topic
+        /// Name of the topic
         name: String,
-        /// New number of partitions; it can only grow. New records of a key may then go to another
-        /// partition than the ones before
+        /// New number of partitions, which can only increase. New records may then go to a
+        /// different partition than earlier records with the same key
         #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         partitions: Option<u32>,
-        /// New number of replicas of each partition. They are copied in the background
+        /// New replication factor; new replicas are copied in the background
         #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         replicas: Option<u32>,
-        /// Settings to change, or to return to their defaults
+        /// Settings to change (SETTING=VALUE) or reset to their defaults (SETTING-)
         #[arg(value_name = "SETTING=VALUE|SETTING-")]
         settings: Vec<String>,
     },
-    /// Rebuild partitions from their last replica, after the other managers were removed
+    /// Rebuild partitions from their last surviving replica, after the other managers were removed
     Rebuild {
-        /// The topic
+        /// Name of the topic
         name: String,
-        /// Accept the loss of acknowledged records that the last replica lacks
+        /// Accept the loss of acknowledged records that the last replica is missing
         #[arg(long)]
         lose_records: bool,
     },
-    /// Delete topics with all their records
+    /// Delete topics and all their records
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {
-        /// The topics
+        /// Names of the topics
         #[arg(required = true)]
         names: Vec<String>,
     },
-    /// Write records: a value, or each line of standard input
+    /// Produce records from an argument or from the lines of standard input
     #[command(after_help = "\
 Examples:
   seaworthy topic produce orders 'two apples' --key customer-7
@@ -84,7 +84,7 @@ Examples:
 Records with the same key go to the same partition, as with Kafka's Java client. Each record is
 durable on a majority of its managers when the command reports it.")]
     Produce(Produce),
-    /// Read records; stops at the end, unless --follow is set
+    /// Consume records up to the end of the topic, or continuously with --follow
     #[command(after_help = "\
 Examples:
   seaworthy topic consume orders
@@ -94,24 +94,24 @@ Examples:
   seaworthy topic consume orders --offset=-5 --format '%p/%o %k=%s\\n'
 
 Formats: %s value, %k key, %h headers, %T time in ms, %t topic, %p partition, %o offset, %% percent
-sign, \\n newline, \\t tab. The command joins no consumer group and commits no offsets.")]
+sign, \\n newline, \\t tab. The command does not join a consumer group or commit offsets.")]
     Consume(Consume),
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Produce {
-    /// The topic
+    /// Name of the topic
     pub topic: String,
-    /// The value [default: each line of standard input is the value of a record]
+    /// Record value [default: one record for each line of standard input]
     #[arg(allow_hyphen_values = true)]
     pub value: Option<String>,
-    /// Key of the records
+    /// Record key
     #[arg(long, short, value_name = "KEY")]
     pub key: Option<String>,
-    /// Each line is a key, this text, and a value
+    /// Split each line into key and value at this separator
     #[arg(long, short = 'K', value_name = "TEXT", conflicts_with_all = ["key", "value"])]
     pub key_separator: Option<String>,
-    /// Header of the records; repeat for several
+    /// Record header; repeatable
     #[arg(long = "header", short = 'H', value_name = "NAME=VALUE")]
     pub headers: Vec<String>,
     /// Partition [default: chosen by the key]
@@ -121,16 +121,16 @@ pub struct Produce {
 
 #[derive(Clone, Debug, Args)]
 pub struct Consume {
-    /// The topic
+    /// Name of the topic
     pub topic: String,
-    /// Read only this partition; repeat for several [default: all]
+    /// Read only this partition; repeatable [default: all]
     #[arg(long = "partition", short, value_name = "N")]
     pub partitions: Vec<u32>,
-    /// First offset of each partition: a number, start, end, or -N for its last N offsets [default:
-    /// start]
+    /// Offset to start from in each partition: a number, start, end, or -N for the last N offsets
+    /// [default: start]
     #[arg(long, short, value_name = "OFFSET", allow_hyphen_values = true)]
     pub offset: Option<String>,
-    /// Show records since this long ago, such as 10m
+    /// Show records newer than this duration, such as 10m
     #[arg(long, value_name = "TIME", value_parser = duration, conflicts_with = "offset")]
     pub since: Option<Duration>,
     /// Exit after this many records
@@ -152,28 +152,28 @@ pub enum Group {
     /// List consumer groups
     #[command(visible_alias = "list")]
     Ls,
-    /// Show a group: its members, and its offset and lag in each partition
+    /// Show a consumer group's members, and its offset and lag for each partition
     #[command(visible_alias = "describe")]
     #[command(after_help = "\
 OFFSET is the next record that the group will read, END the offset of the next new record. LAG is
 the number of records between them.")]
     Inspect {
-        /// The group
+        /// Name of the consumer group
         name: String,
     },
-    /// Set the offsets of a group without members
+    /// Reset the offsets of a consumer group that has no members
     #[command(after_help = "\
 Examples:
   seaworthy group reset-offsets billing --to start --dry-run
   seaworthy group reset-offsets billing --since 2h
   seaworthy group reset-offsets billing --topic orders --partition 2 --to 1200
 
-Stop the members first: they would commit their own offsets again.")]
+Stop the group's consumers first, or they would commit their own offsets again.")]
     ResetOffsets(ResetOffsets),
-    /// Delete groups without members, and their offsets
+    /// Delete consumer groups that have no members, and their offsets
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {
-        /// The groups
+        /// Names of the consumer groups
         #[arg(required = true)]
         names: Vec<String>,
     },
@@ -182,18 +182,18 @@ Stop the members first: they would commit their own offsets again.")]
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("position").args(["to", "since"]).required(true))]
 pub struct ResetOffsets {
-    /// The group
+    /// Name of the consumer group
     pub name: String,
     /// New offset: start, end, or a number
     #[arg(long, value_name = "OFFSET")]
     pub to: Option<String>,
-    /// Continue with the records since this long ago, such as 2h
+    /// Reset to the offsets of this long ago, such as 2h
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub since: Option<Duration>,
-    /// Only this topic [default: all topics for which the group has offsets]
+    /// Reset only this topic [default: all topics for which the group has offsets]
     #[arg(long, value_name = "NAME")]
     pub topic: Option<String>,
-    /// Only this partition of the topic; repeat for several
+    /// Reset only this partition of the topic; repeatable
     #[arg(long = "partition", short, value_name = "N", requires = "topic")]
     pub partitions: Vec<u32>,
     /// Only show what would change
@@ -213,15 +213,15 @@ Examples:
   seaworthy quota set --user shop --produce 50MiB
   seaworthy quota set --user shop --client import --requests 100
 
-The rates apply on each manager. Clients that exceed them are slowed down.")]
+Rates apply per manager. Clients that exceed them are throttled.")]
     #[command(group = ArgGroup::new("rates").multiple(true).required(true))]
     Set {
         #[command(flatten)]
         subject: QuotaSubject,
-        /// Written bytes per second, such as 10MiB
+        /// Produce rate in bytes per second, such as 10MiB
         #[arg(long, value_name = "SIZE", value_parser = byte_rate, group = "rates")]
         produce: Option<NonZeroU64>,
-        /// Read bytes per second
+        /// Fetch rate in bytes per second
         #[arg(long, value_name = "SIZE", value_parser = byte_rate, group = "rates")]
         fetch: Option<NonZeroU64>,
         /// Requests per second
@@ -235,10 +235,10 @@ The rates apply on each manager. Clients that exceed them are slowed down.")]
 
 #[derive(Clone, Debug, Args)]
 pub struct QuotaSubject {
-    /// The user of the API keys [default: each user]
+    /// API key user that the quota applies to [default: each user]
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
-    /// Only clients with this client.id [default: all clients of the user together]
+    /// Apply only to clients with this client.id [default: all of the user's clients combined]
     #[arg(long, value_name = "ID")]
     pub client: Option<String>,
 }
@@ -253,21 +253,21 @@ pub enum Broker {
     /// List brokers with their zones, replicas and leaders
     #[command(visible_alias = "list")]
     Ls,
-    /// Move all replicas away from a broker, and give it no new ones; it stays a manager
+    /// Move all replicas off a broker, and assign it no new ones; it remains a manager
     #[command(after_help = "Example:\n  seaworthy broker drain n2 --wait")]
     Drain {
-        /// Name or id of the manager
+        /// Name or ID of the manager
         name: String,
         #[command(flatten)]
         wait: Wait,
     },
-    /// Let a drained broker get replicas again
+    /// Allow a drained broker to receive replicas again
     #[command(visible_alias = "uncordon")]
     Activate {
-        /// Name or id of the manager
+        /// Name or ID of the manager
         name: String,
     },
-    /// Even out replicas and leaders over zones and brokers
+    /// Rebalance replicas and leaders across zones and brokers
     #[command(after_help = "\
 Examples:
   seaworthy broker rebalance --dry-run
@@ -279,7 +279,8 @@ Examples:
 
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Rebalance {
-    /// Partitions that move at a time; also changes a rebalance in progress [default: 4]
+    /// Maximum number of partitions to move at a time; also applies to a rebalance in progress
+    /// [default: 4]
     #[arg(long, value_name = "N", conflicts_with_all = ["dry_run", "status", "cancel"])]
     pub max_moves: Option<NonZeroU32>,
     /// Only show what would move
@@ -288,7 +289,7 @@ pub struct Rebalance {
     /// Show the rebalance in progress
     #[arg(long, conflicts_with = "cancel")]
     pub status: bool,
-    /// End the rebalance in progress; replicas that have moved stay where they are
+    /// Cancel the rebalance in progress; completed moves are not reverted
     #[arg(long, conflicts_with = "wait")]
     pub cancel: bool,
     #[command(flatten)]

@@ -11,9 +11,9 @@ Examples:
   seaworthy service traffic stop web
   seaworthy service traffic resume web --gradual
 
-For a service that has the name of a command, put -- before the name.")]
+If a service has the same name as a subcommand, put -- before its name.")]
 pub struct Traffic {
-    /// The service; without it, the calls between all services
+    /// Name of the service [default: show the traffic between all services]
     pub name: Option<String>,
     #[command(subcommand)]
     pub verb: Option<TrafficVerb>,
@@ -21,34 +21,35 @@ pub struct Traffic {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum TrafficVerb {
-    /// Let in only a share of the new calls to a service, and refuse the others
+    /// Admit only a percentage of new requests to a service, and reject the rest
     Set {
-        /// The service
+        /// Name of the service
         name: String,
-        /// The share, from 0 to 100
+        /// Percentage to admit, from 0 to 100
         #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(..=100))]
         percent: u32,
     },
-    /// Refuse all new calls to a service; its tasks and open connections stay
+    /// Reject all new requests to a service; its tasks and open connections are not affected
     Stop {
-        /// The service
+        /// Name of the service
         name: String,
     },
-    /// Let all calls to a service in again
+    /// Admit all requests to a service again
     Resume {
-        /// The service
+        /// Name of the service
         name: String,
-        /// In checked steps: 10, 25, 50, 75 and 100 percent, or those of the service's update.ramp
+        /// Resume in checked steps: 10, 25, 50, 75 and 100 percent, or those in the service's
+        /// update.ramp
         #[arg(long)]
         gradual: bool,
     },
-    /// Make open circuit breakers half-open, and end the ejection of outliers
+    /// Reset open circuit breakers to half-open, and readmit ejected outliers
     Reset(crate::traffic::reset::Reset),
 }
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
-Levels, and the calls that services of each class (service update NAME --class CLASS) get:
+Requests admitted at each level, by service class (service update NAME --class CLASS):
              critical  normal  low
   normal     all       all     all
   partial    all       all     none
@@ -61,21 +62,21 @@ pub struct Degradation {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum DegradationVerb {
-    /// Set the level
+    /// Set the degradation level
     Set {
-        /// normal, partial, severe or emergency
+        /// New level: normal, partial, severe or emergency
         level: DegradationLevel,
     },
 }
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Feature {
-    /// List the features that services name, and those that are off
+    /// List the features that services use, and those that are disabled
     #[command(visible_alias = "list")]
     Ls,
-    /// Switch a feature or a category on; a feature stays off while its category is
+    /// Enable a feature or a category; a feature stays disabled while its category is disabled
     Enable(Switch),
-    /// Switch a feature or a category off: its services and routes refuse calls
+    /// Disable a feature or a category, so that its services and routes reject requests
     #[command(after_help = "\
 Examples:
   seaworthy feature disable search
@@ -86,9 +87,9 @@ Examples:
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("switch").args(["name", "category"]).required(true))]
 pub struct Switch {
-    /// The feature
+    /// Name of the feature
     pub name: Option<String>,
-    /// All features of this category
+    /// Apply to all features in this category
     #[arg(long, value_name = "NAME")]
     pub category: Option<String>,
 }

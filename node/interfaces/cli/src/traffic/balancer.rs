@@ -11,30 +11,30 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// Turn it on, or replace all its settings
+    /// Enable load balancer support, or replace all its settings
     On(Settings),
-    /// Close the health port, and trust no proxy
+    /// Close the health port, and stop trusting proxies
     Off,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Settings {
-    /// Port on which each worker answers HTTP health checks
+    /// Port on which each worker serves HTTP health checks
     #[arg(long, value_name = "PORT", default_value_t = HEALTH_PORT)]
     health_port: u16,
     /// How long a machine fails its health check before it shuts down; at most 2m
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = nonzero_duration)]
     drain: Duration,
-    /// HTTP proxies whose X-Forwarded-For and X-Forwarded-Proto name the client
+    /// HTTP proxies whose X-Forwarded-For and X-Forwarded-Proto headers are trusted
     #[arg(long, value_name = "CIDR,...", value_delimiter = ',')]
     trusted_proxies: Vec<String>,
-    /// Read their Forwarded header instead
+    /// Use the Forwarded header of these proxies instead
     #[arg(long, requires = "trusted_proxies")]
     forwarded: bool,
     /// TCP proxies whose connections must begin with a PROXY protocol header, version 1 or 2
     #[arg(long, value_name = "CIDR,...", value_delimiter = ',')]
     proxy_protocol_from: Vec<String>,
-    /// Expect that header only on these ports
+    /// Expect the PROXY protocol header only on these ports
     #[arg(long, value_name = "PORT,...", value_delimiter = ',')]
     proxy_protocol_ports: Vec<u16>,
 }

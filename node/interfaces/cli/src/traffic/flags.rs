@@ -4,20 +4,20 @@ use crate::args::{duration, on_off};
 use clap::Args;
 use service::spec::{Retry, Shed, Traffic};
 
-const HEADING: &str = "Connections to published ports, for each worker";
+const HEADING: &str = "Connections to published ports, per worker";
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct TrafficFlags {
-    /// Maximum number of connections at the same time; 0 for no limit
+    /// Maximum number of concurrent connections; 0 for no limit
     #[arg(long, value_name = "N", help_heading = HEADING)]
     pub connections_max: Option<u32>,
-    /// Maximum number of connections from one address at the same time; 0 for no limit
+    /// Maximum number of concurrent connections from one address; 0 for no limit
     #[arg(long, value_name = "N", help_heading = HEADING)]
     pub connections_per_address: Option<u32>,
-    /// Connections that may wait when a limit is reached; others are closed
+    /// Number of connections that may queue when a limit is reached; the rest are closed
     #[arg(long, value_name = "N", help_heading = HEADING)]
     pub connections_waiting: Option<u32>,
-    /// New connections per second; 0 for no limit
+    /// Maximum number of new connections per second; 0 for no limit
     #[arg(long, value_name = "N", help_heading = HEADING)]
     pub connection_rate: Option<u32>,
     /// Burst size of the rate limit [default: the rate]
@@ -31,25 +31,27 @@ pub struct TrafficFlags {
     #[arg(long, value_name = "on|off", value_parser = on_off(), help_heading = HEADING)]
     #[arg(hide_possible_values = true)]
     pub outliers: Option<bool>,
-    /// Refuse calls of the class low from this percentage of the limits; 0 for no shedding
+    /// Shed low-class requests from this percentage of the limits upward; 0 to disable load
+    /// shedding
     #[arg(long, value_name = "PERCENT", help_heading = HEADING)]
     pub shed_threshold: Option<u32>,
-    /// Tries of an idempotent request to a route, also after 502, 503 and 504; 0 for the default
+    /// Maximum attempts for an idempotent request to a route, including after 502, 503 and 504; 0
+    /// for the default
     #[arg(long, value_name = "N", help_heading = HEADING)]
     pub retry_attempts: Option<u32>,
-    /// How long a call waits because of a limit; 0 for the default
+    /// How long a request may queue when a limit is reached; 0 for the default
     #[arg(long, value_name = "TIME", value_parser = timeout_ms, help_heading = HEADING)]
     pub queue_timeout: Option<u64>,
-    /// Time for connecting to one task; 0 for the default
+    /// Timeout for connecting to a task; 0 for the default
     #[arg(long, value_name = "TIME", value_parser = timeout_ms, help_heading = HEADING)]
     pub connect_timeout: Option<u64>,
-    /// Time for a task to begin its response; 0 for the default
+    /// Timeout for a task to start its response; 0 for the default
     #[arg(long, value_name = "TIME", value_parser = timeout_ms, help_heading = HEADING)]
     pub response_timeout: Option<u64>,
-    /// Close connections without a byte for this long; 0 for the default
+    /// Close connections that are idle for this long; 0 for the default
     #[arg(long, value_name = "TIME", value_parser = timeout_ms, help_heading = HEADING)]
     pub idle_timeout: Option<u64>,
-    /// Percentage of connections for tasks of the new version during a rollout
+    /// Percentage of connections to send to the new version during a rollout
     #[arg(long, value_name = "PERCENT", help_heading = HEADING)]
     pub current_share: Option<u32>,
 }

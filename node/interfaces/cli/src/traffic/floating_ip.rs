@@ -16,7 +16,7 @@ const WAIT_MAX: Duration = Duration::from_secs(90);
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum FloatingIp {
-    /// Add an address, and wait until a machine holds it
+    /// Add a floating IP, and wait until a machine holds it
     #[command(after_help = "\
 Examples:
   seaworthy floating-ip add 192.168.1.100
@@ -25,19 +25,19 @@ Examples:
 All published ports and routes are served at the address. Without --hook, it must be an unused
 address of the machines' subnet, outside of the DHCP range. Most clouds ignore ARP, and need a hook.")]
     Add {
-        /// An IPv4 or IPv6 address
+        /// IPv4 or IPv6 address
         address: IpAddr,
-        /// Move it by running /etc/seaworthy/floating-ip.d/NAME on the new holder
+        /// Move the address by running /etc/seaworthy/floating-ip.d/NAME on the new holder
         #[arg(long, value_name = "NAME")]
         hook: Option<String>,
     },
     /// List floating IPs and their holders
     #[command(visible_alias = "list")]
     Ls,
-    /// Remove an address from the cluster
+    /// Remove a floating IP
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {
-        /// The floating IP
+        /// Floating IP to remove
         address: IpAddr,
     },
 }

@@ -10,9 +10,9 @@ use client::remote::Remote;
 #[derive(Clone, Debug, Args)]
 #[group(id = "services", required = true, multiple = false)]
 pub struct Reset {
-    /// The service
+    /// Name of the service
     pub name: Option<String>,
-    /// All services
+    /// Reset all services
     #[arg(long)]
     pub all: bool,
 }

@@ -16,63 +16,64 @@ without a heartbeat it is marked down. An eligible machine is promoted when a ma
     Ls,
     /// Show a node and its tasks
     Inspect {
-        /// The node
+        /// Name of the node
         name: String,
     },
-    /// Move the tasks of a worker elsewhere and assign no new ones
+    /// Move all tasks off a worker, and assign it no new ones
     Drain {
-        /// The worker
+        /// Name of the worker
         name: String,
         #[command(flatten)]
         wait: Wait,
     },
-    /// Let a worker accept tasks again
+    /// Allow a drained worker to accept tasks again
     Activate {
-        /// The worker
+        /// Name of the worker
         name: String,
     },
     /// Set the availability of a worker, like `drain` and `activate`
     Update {
-        /// The worker
+        /// Name of the worker
         name: String,
-        /// active or drain
+        /// New availability
         #[arg(long, value_name = "AVAILABILITY", value_parser = ["active", "drain"])]
         availability: String,
     },
-    /// Make a machine a manager
+    /// Promote a machine to manager
     Promote {
-        /// The machine
+        /// Name of the machine
         name: String,
         #[command(flatten)]
         progress: Progress,
     },
-    /// Remove the manager of a machine; its tasks and volumes stay
+    /// Demote a machine to a worker; its tasks and volumes are not affected
     #[command(after_help = "\
-If fewer than three managers would remain, an eligible machine is promoted first. The demoted one is
-no longer eligible. A manager that was set up by hand only becomes a learner.")]
+If fewer than three managers would remain, an eligible machine is promoted first. The demoted
+machine is no longer eligible for promotion. A manually configured manager only becomes a
+learner.")]
     Demote {
-        /// The machine
+        /// Name of the machine
         name: String,
-        /// If its manager is down, give up the partitions that have no quorum without it
+        /// If its manager is down, accept the loss of partitions that have no quorum without it
         #[arg(long)]
         lose_records: bool,
         #[command(flatten)]
         progress: Progress,
     },
-    /// Remove a machine: its worker, its manager and their credentials
+    /// Remove a machine, including its worker, its manager and their credentials
     #[command(after_help = "\
-Tasks and partition replicas move away first, and an eligible machine replaces its manager. The
-files of volumes stay on its disk. To join again, it needs a new invitation. A worker that was set
-up by hand must be down or drained.")]
+Tasks and partition replicas are moved off the machine first, and an eligible machine replaces its
+manager. Volume data stays on its disk. To rejoin, the machine needs a new invitation. A manually
+configured worker must be down or drained.")]
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {
-        /// The machine
+        /// Name of the machine
         name: String,
-        /// Replace its tasks immediately. Use it only if the machine is dead: otherwise tasks run
-        /// twice, also those with volumes
+        /// Replace its tasks immediately. Use this only if the machine is dead: otherwise its tasks
+        /// run twice, including those with volumes
         #[arg(long)]
         force: bool,
-        /// If its manager is down, give up the partitions that have no quorum without it
+        /// If its manager is down, accept the loss of partitions that have no quorum without it
         #[arg(long)]
         lose_records: bool,
         #[command(flatten)]
@@ -81,7 +82,7 @@ up by hand must be down or drained.")]
     /// Set labels (KEY=VALUE) or remove them (KEY-)
     #[command(after_help = "Example:\n  seaworthy node label w1 zone=north ssd=yes old-")]
     Label {
-        /// The worker
+        /// Name of the worker
         name: String,
         /// Labels to set or remove
         #[arg(required = true, value_name = "KEY=VALUE|KEY-")]
@@ -94,7 +95,7 @@ pub struct Progress {
     /// Do not wait until the change is complete
     #[arg(long, short)]
     pub detach: bool,
-    /// Longest time to wait; the change continues afterwards
+    /// Maximum time to wait; the change continues after a timeout
     #[arg(long, value_name = "TIME", value_parser = nonzero_duration, default_value = "10m")]
     pub wait_timeout: Duration,
 }
@@ -111,98 +112,100 @@ pub enum Volume {
         /// Stack that owns the volume [default: the first one that mounts it]
         #[arg(long, value_name = "STACK")]
         stack: Option<String>,
-        /// Keep replicas on three workers (experimental)
+        /// Replicate the volume to three workers (experimental)
         #[arg(long)]
         replicated: bool,
     },
     /// List volumes
     #[command(visible_alias = "list")]
     Ls,
-    /// Show a volume, its node and its users
+    /// Show a volume, its node and what uses it
     Inspect {
-        /// The volume
+        /// Name of the volume
         name: String,
     },
-    /// Write the files of a volume to standard output, as a tar archive
+    /// Export a volume as a tar archive to standard output
     #[command(after_help = "Example:\n  seaworthy volume export data > data.tar")]
     Export {
-        /// The volume
+        /// Name of the volume
         name: String,
-        /// Longest time for which a volume's writers may be frozen [default: 20s]
+        /// Maximum time that a volume's writers may be frozen [default: 20s]
         #[arg(long, value_name = "TIME", value_parser = nonzero_duration)]
         max_pause: Option<Duration>,
     },
-    /// Give a volume the files of a tar archive from standard input
+    /// Import a tar archive from standard input into a volume
     #[command(after_help = "Example:\n  tar -c -C ./files . | seaworthy volume import data")]
     Import {
-        /// The volume; it is created if necessary
+        /// Name of the volume; created if it does not exist
         name: String,
         /// Worker for a new volume [default: one that suits its services]
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
-        /// Delete the files that it has; its tasks restart when the new ones are complete
+        /// Replace the volume's existing files; its tasks restart when the import is complete
         #[arg(long)]
         replace: bool,
-        /// Read no archive: the volume is empty afterwards
+        /// Leave the volume empty, instead of reading an archive
         #[arg(long)]
         empty: bool,
     },
-    /// Move a volume, and those that services mount with it; their tasks stop meanwhile
+    /// Move a volume, and any volumes mounted with it, to another worker; their tasks stop during
+    /// the move
     Move {
-        /// The volume
+        /// Name of the volume
         name: String,
-        /// Its new worker
+        /// Destination worker
         node: String,
-        /// Do not wait until it has moved
+        /// Do not wait until the move is complete
         #[arg(long, short)]
         detach: bool,
     },
-    /// Set the size of a volume; the tasks of a local one stop while its files are copied
+    /// Resize a volume; the tasks of a local volume stop while its files are copied
     Resize {
-        /// The volume
+        /// Name of the volume
         name: String,
-        /// The limit, such as 10GiB; 0 for none
+        /// New size limit, such as 10GiB; 0 for no limit
         #[arg(value_parser = service::units::bytes)]
         size: u64,
     },
-    /// Make a volume replicated or local; its tasks stop while its files are copied
+    /// Convert a volume to replicated or local; its tasks stop while its files are copied
     #[command(
         after_help = "The original stays until the copy is verified. For a stack, use `apply --replicate-volumes`."
     )]
     Convert {
-        /// The volume
+        /// Name of the volume
         name: String,
-        /// What it becomes
+        /// Kind of volume to convert to
         #[arg(value_parser = ["replicated", "local"])]
         kind: String,
-        /// Its size [default: what its services ask for, or else 100GiB if it is replicated]
+        /// Size of the converted volume [default: what its services request; otherwise 100GiB if it
+        /// is replicated]
         #[arg(long, value_name = "SIZE", value_parser = service::units::bytes)]
         size: Option<u64>,
     },
-    /// Continue a replicated volume from its last replica
+    /// Recover a replicated volume from its last surviving replica
     #[command(after_help = "\
-Only for a volume that `volume ls` shows as lost. If another machine with a replica can be started,
-do that instead: nothing is lost then. Otherwise make sure that the others stay off, and remove them
-with `node rm --force`.")]
+Use this only for a volume that `volume ls` shows as lost. If another machine with a replica can be
+started, do that instead, which loses nothing. Otherwise, make sure that the other machines stay
+off, and remove them with `node rm --force`.")]
     Promote {
-        /// The volume
+        /// Name of the volume
         name: String,
         /// Worker with the replica to keep, if several are left
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
-        /// Accept that the replica may lack acknowledged writes
+        /// Accept that the replica may be missing acknowledged writes
         #[arg(long, required = true)]
         lose_writes: bool,
     },
-    /// Give a move, a conversion or an import up; the volume stays as it was
+    /// Cancel a move, conversion or import; the volume is left unchanged
     Cancel {
-        /// The volume
+        /// Name of the volume
         name: String,
     },
     /// Remove an unused volume, and delete its files
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {
-        /// The volume
+        /// Name of the volume
         name: String,
     },
 }

@@ -18,30 +18,30 @@ use worker::container::saved_image::{PART_BYTES, SavedImage};
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Image {
-    /// List the images on workers, with their disk use and why they are kept
+    /// List the images on workers, with their disk usage and why they are kept
     #[command(visible_alias = "list")]
     Ls {
-        /// Only this worker
+        /// List only the images on this worker
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
     },
     /// Show the volumes, ports and health check of images in a registry, or of uploaded ones
     Inspect {
-        /// References, such as redis:7
+        /// Image references, such as redis:7
         #[arg(value_name = "IMAGE", required = true)]
         images: Vec<String>,
     },
-    /// Upload an image to several workers, and print the reference for services
+    /// Upload an image to several workers, and print the reference to use in services
     Push {
-        /// An image of the local Docker, Podman or Buildah, a Docker or OCI archive, or - for stdin
+        /// Local Docker, Podman or Buildah image, or a Docker or OCI archive; - for standard input
         source: String,
-        /// The stack that owns the image, and its name
+        /// Stack that owns the image, and name of the image
         #[arg(value_name = "STACK/NAME")]
         name: String,
     },
-    /// Delete the images that no task, rollback or failover needs
+    /// Remove images that no task, rollback or failover needs
     Prune {
-        /// Only this worker
+        /// Prune only on this worker
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
     },
