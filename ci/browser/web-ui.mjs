@@ -350,7 +350,7 @@ await large.close();
 
 // Login.
 needsLogin = true;
-const key = seaworthy("key", "create", "ann", "--all").match(/swk-\S+/)[0];
+const key = seaworthy("api-key", "create", "ann", "--all").match(/swk-\S+/)[0];
 seaworthy("cluster", "auth", "warn");
 for (let tries = 60; ; tries--) {
   try {
@@ -388,7 +388,7 @@ check(kept === `0  ${secureUrl}/#/services`, "the key is in no cookie, address o
 await click("Log out");
 await page.getByLabel("API key").waitFor();
 check(true, "login and logout over HTTPS");
-await page.getByLabel("API key").fill(seaworthy("key", "create", "bob", "--grant", "read").match(/swk-\S+/)[0]);
+await page.getByLabel("API key").fill(seaworthy("api-key", "create", "bob", "--grant", "read").match(/swk-\S+/)[0]);
 await click("Log in");
 await page.getByRole("link", { name: "later", exact: true }).click();
 await click("Stop");

@@ -39,7 +39,7 @@ def test_an_invitation_only_joins_in_its_role(new_cluster):
     assert len(m1.json("cluster members")["members"]) == 1
     assert token not in m2.inside("ps -eww -o args= | grep -v 'bash -c'")
     assert shell(f"grep -r {token} {m2.home}")[0] == 1
-    for command in "key create x --all", "cluster token", "kv get a", "node ls":
+    for command in "api-key create x --all", "cluster token", "kv get a", "node ls":
         expect("can only add a worker", f"! {variables(m1, token)} {binary()} {command}")
 
     printed = m1.cli("cluster invite")
@@ -51,7 +51,7 @@ def test_an_invitation_only_joins_in_its_role(new_cluster):
 
 def test_clients_outlive_the_first_machine_and_its_key_does_not(cluster):
     m1, m2, m3 = cluster
-    laptop = variables(m1, m2.json("key create ann --all")["key"])
+    laptop = variables(m1, m2.json("api-key create ann --all")["key"])
     expect("saved", f"{laptop} {binary()} context set prod && {binary()} node ls")
     backup = f"{laptop} XDG_STATE_HOME=$PWD/job {binary()} backup create --without-secrets --storage ./b"
     expect("", backup)
@@ -93,7 +93,7 @@ def test_containers_need_credentials_in_every_mode(cluster):
 name: t
 services: {box: {image: 'box:1', deploy: {placement: {constraints: [node.hostname == m1]}}}}
 """)
-    key = m1.json("key create app --grant read")["key"]
+    key = m1.json("api-key create app --grant read")["key"]
     metadata = "".join(f"\\{byte:03o}" for byte in clients.kafka_request(clients.METADATA, 1, bytes(4)))
     get = "busybox wget -qO-"
 
@@ -119,7 +119,7 @@ def test_rotations_disconnect_no_client(cluster):
     m1, managers = cluster["m1"], list(cluster)
     absent = add_machine(cluster, invitation(m1))
     trusted = [m1.cli("cluster ca")]
-    m1.cli("key certificate ann.pem")
+    m1.cli("api-key certificate ann.pem")
     by_certificate = f"SEAWORTHY_CERTIFICATE=ann.pem {binary()} --endpoints {m1.address}:8001 node ls"
 
     def connect():

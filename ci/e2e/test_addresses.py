@@ -144,4 +144,4 @@ def test_an_exported_context_outlives_the_machine_that_created_it(cluster):
     m1.power_off()
     expect("", f"{binary()} cluster members remove m1", seconds=60)
     expect("", f"{binary()} context set prod --endpoints https://{m2.address}:8001")
-    expect("ann", f"{binary()} key ls", seconds=30)
+    expect("ann", f"{binary()} api-key ls", seconds=30)

@@ -14,7 +14,7 @@ ROUTE = {"x-routes": [{"host": "shop.test", "target": 80}]}
 def test_a_refused_stack_changes_nothing(cluster):
     registry.push("library/idle:latest", registry.Layer(), Cmd=["sleep", "999"], StopSignal="SIGKILL")
     m1 = cluster["m1"]
-    key = m1.json("key create shop --grant operate:service/shop-")["key"]
+    key = m1.json("api-key create shop --grant operate:service/shop-")["key"]
 
     def refused(last, reason, first={}):
         services = {"a": {"image": "idle", **first}, "z": {"image": "idle", **last}}

@@ -108,7 +108,7 @@ def load(cluster):
 
 def test_a_stack_key_deploys_a_slow_and_a_broken_version_without_downtime(new_cluster, monkeypatch):
     cluster = new_cluster(1)
-    monkeypatch.setenv("SEAWORTHY_API_KEY", cluster.json("key create ci --grant operate:stack/s")["key"])
+    monkeypatch.setenv("SEAWORTHY_API_KEY", cluster.json("api-key create ci --grant operate:stack/s")["key"])
     Path("app/index.html").write_text("page")
     cluster.apply(COMPOSE)
     with load(cluster) as responses:

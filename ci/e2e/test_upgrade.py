@@ -52,6 +52,7 @@ def test_prefix_permissions_become_those_of_one_stack(new_cluster, monkeypatch):
     monkeypatch.setenv("SEAWORTHY", old)
     cluster = new_cluster()
     grants = [*(f"operate:{kind}/shop-" for kind in ("service", "volume", "secret")), "secret-values:shop-"]
+    # Version 0.1 has no `api-key`.
     key = cluster.json("key create ci " + " ".join(f"--grant {grant}" for grant in grants))["key"]
     as_shop = f"SEAWORTHY_ENDPOINTS=http://{cluster['m1'].address}:8001 SEAWORTHY_API_KEY={key}"
 

@@ -124,7 +124,7 @@ class Managers:
         for manager in self.members:
             if manager.has_ended():
                 raise Failure(manager.describe_end())
-        done = self.cli("key", "admin", "--data-dir", self.members[0].data_dir, "--output=json")
+        done = self.cli("api-key", "admin", "--data-dir", self.members[0].data_dir, "--output=json")
         return done.returncode == 0 and json.loads(done.stdout)["key"]
 
     def cli(self, *arguments):

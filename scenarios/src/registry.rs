@@ -248,10 +248,13 @@ mod tests {
         "site ",
     ];
 
-    /// The first two words of a command.
+    /// The first two words of a command, with the alias `key` resolved.
     fn verb(line: &str) -> String {
         let words = line.split(|character: char| character.is_whitespace() || character == '`');
-        let words: Vec<&str> = words.filter(|word| !word.is_empty()).take(2).collect();
+        let mut words: Vec<&str> = words.filter(|word| !word.is_empty()).take(2).collect();
+        if words.first() == Some(&"key") {
+            words[0] = "api-key";
+        }
         words.join(" ")
     }
 

@@ -2,7 +2,7 @@
 # and apply this file (docs/operate/install.md):
 #
 #   kubectl apply -f kubernetes.yaml
-#   kubectl exec seaworthy-0 -- seaworthy key admin --data-dir /var/lib/seaworthy/manager
+#   kubectl exec seaworthy-0 -- seaworthy api-key admin --data-dir /var/lib/seaworthy/manager
 #
 # Requests need an API key: the second command prints the first one. Workers do not run here: they
 # start processes on machines, as kubelet does.

@@ -108,7 +108,7 @@ fn cluster_is_restored_after_the_loss_of_all_machines() {
         "{code} {message}"
     );
 
-    json(&servers, &["key", "create", "ci", "--grant", "read"]);
+    json(&servers, &["api-key", "create", "ci", "--grant", "read"]);
     let made = json(&servers, &create);
     let leader = crate::common::leader(&servers);
     assert_ne!(made["node"], servers[leader].name, "a follower takes it");

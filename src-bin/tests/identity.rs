@@ -215,7 +215,7 @@ fn cluster_moves_to_required_without_a_restart_of_a_task() {
 
     let refused = operator.run("cluster auth required").unwrap_err();
     assert!(refused.contains("nobody could administer"), "{refused}");
-    let key = operator.eventually("key create ann --all");
+    let key = operator.eventually("api-key create ann --all");
     let refused = operator.run("cluster auth required").unwrap_err();
     assert!(refused.contains("no certificate yet"), "{refused}");
     operator.eventually("cluster auth warn");
@@ -310,7 +310,7 @@ fn check_user_certificate(
     worker: &Worker,
 ) {
     let file = worker.home.join("ann.pem").display().to_string();
-    operator.eventually(&format!("key certificate {file}"));
+    operator.eventually(&format!("api-key certificate {file}"));
     let holder = format!("-cert {file} -key {file}");
     let answer = openssl(manager, &holder, "GET", "/v1/api-keys", "");
     assert!(answer.contains("HTTP/1.1 200"), "{answer}");
@@ -325,13 +325,13 @@ fn check_user_certificate(
 /// A token and a certificate have the rights of their key until it is revoked, and the audit log
 /// says what was done with them.
 fn check_tokens_and_audit(operator: &Operator, dir: &Path) {
-    let key = operator.eventually("key create bob --grant operate");
+    let key = operator.eventually("api-key create bob --grant operate");
     let bob = operator.with("SEAWORTHY_API_KEY", key["key"].as_str().unwrap());
-    let token = bob.eventually("key token --ttl 10m");
+    let token = bob.eventually("api-key token --ttl 10m");
     let by_token = bob.with("SEAWORTHY_API_KEY", token["token"].as_str().unwrap());
     by_token.eventually("kv put a 3");
     let file = dir.join("bob.pem").display().to_string();
-    bob.eventually(&format!("key certificate {file}"));
+    bob.eventually(&format!("api-key certificate {file}"));
     let mut saving = bob.with("SEAWORTHY_CERTIFICATE", &file);
     saving.set("HOME", &json!(dir));
     saving.eventually("context set bob");
@@ -353,7 +353,7 @@ fn check_tokens_and_audit(operator: &Operator, dir: &Path) {
     let mut following = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut events = BufReader::new(following.stdout.take().unwrap());
     events.read_line(&mut String::new()).unwrap();
-    operator.eventually(&format!("key revoke {}", key["id"].as_str().unwrap()));
+    operator.eventually(&format!("api-key revoke {}", key["id"].as_str().unwrap()));
     let rest = std::io::read_to_string(events).unwrap();
     assert!(!following.wait().unwrap().success(), "{rest}");
     assert!(!rest.contains("api_key.revoked"), "{rest}");
@@ -459,10 +459,10 @@ fn new_cluster_is_closed_from_the_beginning_and_opened_on_a_managers_host() {
     };
     until_up(&operator);
     let home = servers[1].home.join("data").display().to_string();
-    let admin = operator.eventually(&format!("key admin --data-dir {home} --ttl 10m"));
+    let admin = operator.eventually(&format!("api-key admin --data-dir {home} --ttl 10m"));
     operator.set("SEAWORTHY_API_KEY", &admin["key"]);
     operator.set("SEAWORTHY_AUTHORITY", &admin["authority"]);
-    let key = operator.eventually("key create ann --all");
+    let key = operator.eventually("api-key create ann --all");
     operator.set("SEAWORTHY_API_KEY", &key["key"]);
     let events = operator.eventually("events --limit 100").to_string();
     assert!(events.contains("admin of manager/"), "{events}");
@@ -527,10 +527,10 @@ fn late_adoption_after_a_restore_restarts_no_task() {
     servers[0].start();
     let mut operator = Operator::new(&servers);
     let (shown, home) = (dir.path().display(), servers[0].home.display().to_string());
-    let admin = operator.eventually(&format!("key admin --data-dir {home}/data --ttl 10m"));
+    let admin = operator.eventually(&format!("api-key admin --data-dir {home}/data --ttl 10m"));
     operator.set("SEAWORTHY_API_KEY", &admin["key"]);
     operator.set("SEAWORTHY_AUTHORITY", &admin["authority"]);
-    let key = operator.eventually("key create ann --all");
+    let key = operator.eventually("api-key create ann --all");
     operator.set("SEAWORTHY_API_KEY", &key["key"]);
     let key = operator.eventually("backup key");
     operator.set("SEAWORTHY_RECOVERY_KEY", &key["recovery_key"]);

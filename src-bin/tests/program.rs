@@ -118,7 +118,9 @@ fn every_command_in_the_handbook_exists() {
             .split('`')
             .filter_map(|quoted| quoted.strip_prefix("seaworthy "))
         {
-            let plain = |word: &&str| word.bytes().all(|byte| byte.is_ascii_lowercase());
+            let plain = |word: &&str| {
+                *word == "api-key" || word.bytes().all(|byte| byte.is_ascii_lowercase())
+            };
             let words: Vec<&str> = words.split_whitespace().take_while(plain).take(2).collect();
             verbs.insert(words.join(" "));
         }

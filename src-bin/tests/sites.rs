@@ -177,7 +177,9 @@ impl Drop for Site {
 }
 
 fn set_context(operator: &Operator, name: &str, servers: &[Server]) {
-    let admin = operator.eventually(&format!("key admin --data-dir {name}/n0/data --ttl 30m"));
+    let admin = operator.eventually(&format!(
+        "api-key admin --data-dir {name}/n0/data --ttl 30m"
+    ));
     let endpoints: Vec<String> = servers
         .iter()
         .map(|server| server.http.to_string())

@@ -164,8 +164,8 @@ COMMANDS = [
     ),
     c("make-mirror", "--help"),
     # Users
-    c("user", "list", differs="Refused: users are API keys (`seaworthy key`)"),
-    c("role", "list", differs="Refused: roles belong to API keys (`seaworthy key`)"),
+    c("user", "list", differs="Refused: users are API keys (`seaworthy api-key`)"),
+    c("role", "list", differs="Refused: roles belong to API keys (`seaworthy api-key`)"),
     c("auth", "enable", differs="Refused: use `seaworthy cluster auth`"),
     # Others
     background(["make-mirror", "{other}", "--dest-user", "{other_user}", "--prefix", "mirrored/"], ["put", "mirrored/1", "x"]),

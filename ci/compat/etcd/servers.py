@@ -188,7 +188,7 @@ class Servers:
         self.wait_until_healthy()
         if security:
             wait_for("an admin key", lambda: os.path.exists(f"{self.dir}/n1/credentials.pem"))
-            admin = json.loads(self.seaworthy("key", "admin", "--data-dir", f"{self.dir}/n1", "--output=json"))
+            admin = json.loads(self.seaworthy("api-key", "admin", "--data-dir", f"{self.dir}/n1", "--output=json"))
             self.variables["SEAWORTHY_API_KEY"] = admin["key"]
             root = self.create_key("root", "--all")
         if security == "password":
@@ -197,7 +197,7 @@ class Servers:
         return list(self.endpoints.values())
 
     def create_key(self, *words):
-        return json.loads(self.seaworthy("key", "create", *words, "--output=json"))
+        return json.loads(self.seaworthy("api-key", "create", *words, "--output=json"))
 
     def kubernetes(self, endpoints, token, *flags):
         """Starts an API server of Kubernetes on PORT. `token` has all rights."""

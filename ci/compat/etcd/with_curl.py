@@ -14,7 +14,7 @@ def curl(path, token, **body):
 
 
 def create_key(*words):
-    return re.search(r"swk-\S+", servers.seaworthy("key", "create", *words))[0]
+    return re.search(r"swk-\S+", servers.seaworthy("api-key", "create", *words))[0]
 
 
 with Servers() as servers:

@@ -59,7 +59,7 @@ with Servers() as servers:
     assert "permission denied" in etcdctl("two", "put", "bank/a", "1")
     servers.certificate("colon", common_name="system:shop")
     assert "another common name" in etcdctl("colon", "get", "shop/a")
-    servers.seaworthy("key", "revoke", first["id"])
+    servers.seaworthy("api-key", "revoke", first["id"])
     assert etcdctl("shop", "put", "bank/a", "1") == "OK\n"
     assert "permission denied" in etcdctl("shop", "put", "shop/a", "1")
 

@@ -35,7 +35,7 @@ def require_auth():
 
 
 def create_key(*flags):
-    return json.loads(seaworthy("key", "create", name("user"), *flags, "--output", "json"))
+    return json.loads(seaworthy("api-key", "create", name("user"), *flags, "--output", "json"))
 
 
 def key_with(*grants):
@@ -160,7 +160,7 @@ def logins():
         for protocol in ["SASL_SSL", "SASL_PLAINTEXT"]:
             sent.append(f"{protocol}/{mechanism}")
             Client(key, protocol, mechanism).send(topic, sent[-1:])
-    admin = seaworthy("key", "admin", "--data-dir", os.path.join(DIR, "n0"), "--output", "json")
+    admin = seaworthy("api-key", "admin", "--data-dir", os.path.join(DIR, "n0"), "--output", "json")
     Client(json.loads(admin) | {"id": "root"}, mechanism="PLAIN").send(topic, ["admin"])
     assert Client(key).read(topic, name("shop"), 7) == sent + ["admin"]
 
@@ -185,7 +185,7 @@ def revocation():
         key, topic = key_with(*SHOP), new_topic()
         client = Client(key)
         client.send(topic, ["before"])
-        seaworthy("key", *ending, key["id"])
+        seaworthy("api-key", *ending, key["id"])
         # A manager may accept the key for another second.
         time.sleep(1)
         client.seconds = 3

@@ -200,7 +200,7 @@ async fn create_first_key(cluster: &Cluster) -> Result<(), String> {
     if !cluster.plan.machines {
         log_in_as_manager(cluster).await?;
     }
-    let line = "key create operator --all";
+    let line = "api-key create operator --all";
     let created = crate::cluster::join::run_until_success(cluster, line, &[]).await;
     created.ok_or("the admin key did not create one")?;
     let has_key = |state: &ClusterState| {

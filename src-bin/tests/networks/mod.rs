@@ -103,7 +103,7 @@ fn containers_reach_each_other_by_name_across_machines() {
     one.run(&format!("echo '{node}' > node.toml"));
     one.start("n1", "$S server --config node.toml");
     one.run("echo export SEAWORTHY_ENDPOINTS=192.0.2.1:8001 > env");
-    one.wait("$S key admin --data-dir n1 | grep export >> env", "");
+    one.wait("$S api-key admin --data-dir n1 | grep export >> env", "");
     one.wait("$S cluster token > token", "");
     one.start("w1", &worker(1));
     two.start("w2", &worker(2));
@@ -203,7 +203,7 @@ fn calls_have_their_callers(one: &Machine) {
     assert_eq!(pairs("$S service traffic my-db"), "my-db web, web my-db");
     one.run("$S service traffic | grep -E '^web +my-db +[0-9]+ +[1-9]'");
     // A key does not learn the names of services that it may not read.
-    one.run("$S key create shop --grant read:service/shop- | grep -o 'swk-.*' > shop.key");
+    one.run("$S api-key create shop --grant read:service/shop- | grep -o 'swk-.*' > shop.key");
     let limited = "SEAWORTHY_API_KEY=$(cat shop.key) $S service traffic";
     assert_eq!(
         pairs(&format!("{limited} shop-app")),

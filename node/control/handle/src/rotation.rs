@@ -67,7 +67,7 @@ impl Handle {
         nodes.dedup();
         if cluster.access.settings.previous_clients_until_ms > Some(self.clock().wall_ms()) {
             nodes.push(
-                "clients of `key certificate`, `key token` or `key admin` (then use --finish)"
+                "clients of `api-key certificate`, `api-key token` or `api-key admin` (then use --finish)"
                     .to_owned(),
             );
         }

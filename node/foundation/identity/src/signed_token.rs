@@ -51,7 +51,7 @@ pub struct Claims {
 /// Why a token is not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenRefused {
-    #[error("the token is incomplete, or was not made by `seaworthy key token`")]
+    #[error("the token is incomplete, or was not made by `seaworthy api-key token`")]
     Malformed,
     #[error("the token was not signed by this cluster's authority")]
     UnknownAuthority,

@@ -59,7 +59,7 @@ pub enum Rejection {
     #[error("the peer has no usable certificate: {0}")]
     Malformed(String),
     #[error(
-        "the peer's certificate was not issued by this cluster's authority; set SEAWORTHY_AUTHORITY to what `key admin` prints on a manager; a node that missed `cluster rotate-keys` needs a new join token"
+        "the peer's certificate was not issued by this cluster's authority; set SEAWORTHY_AUTHORITY to what `api-key admin` prints on a manager; a node that missed `cluster rotate-keys` needs a new join token"
     )]
     UnknownAuthority,
     #[error("the peer belongs to another cluster, {0}")]

@@ -50,7 +50,7 @@ pub struct Handshake {
 /// A verified certificate. Its connection ends when it expires, or its authority is not trusted any
 /// more: the client then connects with its renewed one.
 pub enum ClientCertificate {
-    /// From `seaworthy key certificate`: it names one secret of an API key.
+    /// From `seaworthy api-key certificate`: it names one secret of an API key.
     Cluster(Peer),
     /// From the operator's authority: its common name is the user of an API key.
     External {
@@ -93,7 +93,7 @@ impl ClientCertificate {
             }
             ClientCertificate::External { name, .. } => match name.parse::<UserName>() {
                 Ok(_) => format!(
-                    "no valid API key has the user {name:?}, the common name of the client certificate: create one with `seaworthy key create`"
+                    "no valid API key has the user {name:?}, the common name of the client certificate: create one with `seaworthy api-key create`"
                 ),
                 Err(why) => format!("issue a client certificate with another common name: {why}"),
             },

@@ -351,6 +351,14 @@ mod tests {
     }
 
     #[test]
+    fn key_is_a_hidden_alias_of_api_key() {
+        let root = crate::args::Cli::command();
+        let command = root.find_subcommand("key").unwrap();
+        assert_eq!(command.get_name(), "api-key");
+        assert_eq!(command.get_visible_aliases().count(), 0);
+    }
+
+    #[test]
     fn aliases_are_expanded_only_at_the_front() {
         let table = [
             (

@@ -170,8 +170,8 @@ Signals:
     #[command(subcommand)]
     Quota(topics::args::Quota),
     /// Manage API keys
-    #[command(subcommand)]
-    Key(access::args::Key),
+    #[command(subcommand, alias = "key")]
+    ApiKey(access::args::Key),
     /// Manage contexts (saved endpoints and credentials of clusters)
     #[command(subcommand)]
     Context(access::args::Contexts),

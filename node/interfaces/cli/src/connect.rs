@@ -78,9 +78,9 @@ fn open(
     Ok(remote)
 }
 
-/// Reads a file that `key certificate` has written.
+/// Reads a file that `api-key certificate` has written.
 fn read_certificate(path: &str, context: &Context) -> Result<Credentials, Error> {
-    let hint = "get one with an API key: seaworthy key certificate FILE";
+    let hint = "get one with an API key: seaworthy api-key certificate FILE";
     let file = context.read_if_exists(path)?.map(Zeroizing::new);
     let file = file.ok_or_else(|| Error::local(format!("there is no certificate {path}"), hint))?;
     Credentials::from_pem(&file)
@@ -94,7 +94,7 @@ fn unless_expired(own: Credentials, context: &Context) -> Result<Credentials, Er
         return Ok(own);
     }
     let message = format!("the certificate expired {}", crate::table::time(until_ms));
-    let hint = "set SEAWORTHY_API_KEY, and get another one: seaworthy key certificate FILE";
+    let hint = "set SEAWORTHY_API_KEY, and get another one: seaworthy api-key certificate FILE";
     Err(Error::local(message, hint))
 }
 

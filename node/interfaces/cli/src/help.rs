@@ -12,7 +12,7 @@ const GROUPS: [(&str, &str); 4] = [
     ("Set up machines", "init join leave floating-ip dev"),
     (
         "Operate the cluster",
-        "node cluster backup webhook key context",
+        "node cluster backup webhook api-key context",
     ),
     ("Keys and streams", "kv topic group"),
 ];

@@ -140,7 +140,7 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         Command::Group(verb) => topics::group::run(verb, &remote()?, context).await?,
         Command::Broker(verb) => topics::broker::run(verb, &remote()?, context).await?,
         Command::Quota(verb) => topics::quota::run(verb, &remote()?).await?,
-        Command::Key(verb) => access::run(verb, remote, context).await?,
+        Command::ApiKey(verb) => access::run(verb, remote, context).await?,
         Command::Context(verb) => access::contexts::run(verb, &cli.global, context).await?,
         Command::Bench(options) => bench::run(options, &remote()?, context).await?,
         Command::Config(verb) => daemons::config::run(verb, context)?,

@@ -9,10 +9,11 @@ use crate::{Call, Node};
 use identity::{admin_key, api_key};
 use rt::serve::Connection;
 
-/// The user name for admin keys (`seaworthy key admin`).
+/// The user name for admin keys (`seaworthy api-key admin`).
 const ADMIN: &str = "root";
-const USERS: &str = "etcdserver: users are API keys here: use `seaworthy key`";
-const ROLES: &str = "etcdserver: roles belong to API keys here: use `seaworthy key create --grant`";
+const USERS: &str = "etcdserver: users are API keys here: use `seaworthy api-key`";
+const ROLES: &str =
+    "etcdserver: roles belong to API keys here: use `seaworthy api-key create --grant`";
 const SWITCH: &str = "etcdserver: use `seaworthy cluster auth`";
 
 /// Checks name and password. The token for further calls is the key itself, so it works on every

@@ -165,7 +165,7 @@ function Login() {
         }
         <button type="submit" class="primary">Log in</button>
         <p class="dim">
-          An administrator can create a key with <code>seaworthy key create NAME --grant read</code>. The
+          An administrator can create a key with <code>seaworthy api-key create NAME --grant read</code>. The
           browser keeps it until you close this tab.
         </p>
       </form>

@@ -405,7 +405,7 @@ impl<'a> Setup<'a> {
                 .say("  Commands   as this user: seaworthy node ls");
         } else {
             self.host
-                .say("  Commands   need a key: see `seaworthy key admin --help`");
+                .say("  Commands   need a key: see `seaworthy api-key admin --help`");
         }
         self.host.say(&format!("  Web page   https://{http}/"));
         self.host.say(&format!(
@@ -414,7 +414,7 @@ impl<'a> Setup<'a> {
             record.etcd()
         ));
         self.host
-            .say("  API keys   for these three: seaworthy key create NAME --all");
+            .say("  API keys   for these three: seaworthy api-key create NAME --all");
         Ok(())
     }
 

@@ -18,7 +18,7 @@ use tls::Tls;
 use tls::builtin::{ProxyRequest, Tenant};
 use tls::clients::ClientCertificate;
 
-/// The user name for admin keys (`seaworthy key admin`).
+/// The user name for admin keys (`seaworthy api-key admin`).
 const ADMIN: &str = "root";
 /// Refusals of one kind are logged at most once in this time.
 const LOG_PAUSE: Duration = Duration::from_secs(10);

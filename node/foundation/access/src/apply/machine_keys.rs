@@ -11,7 +11,7 @@ use identity::{ApiKey, Grants};
 use std::collections::BTreeSet;
 
 impl Access {
-    /// Revokes the keys of `member`, even the last admin API key: `key admin` works on every
+    /// Revokes the keys of `member`, even the last admin API key: `api-key admin` works on every
     /// remaining manager.
     pub fn revoke_machine_keys(&mut self, member: NodeId, at: EntryContext) {
         for key in self.unrevoked_keys(|key| key.member == Some(member)) {

@@ -1,7 +1,7 @@
 //! Routes that issue signed tokens and certificates for the caller's own API key.
 //!
 //! Only their last expiry is stored, so nobody can list them. That is why there are none for
-//! other keys, also not while auth is off: they would be access that `key ls` does not show.
+//! other keys, also not while auth is off: they would be access that `api-key ls` does not show.
 
 use crate::access::caller::{Credential, identify};
 use crate::access::{audit, caller};
@@ -129,7 +129,7 @@ impl Terms {
                 let message =
                     "tokens and certificates belong to an API key, and the request has none";
                 let hint =
-                    "create one with `seaworthy key create`, and set SEAWORTHY_API_KEY to it";
+                    "create one with `seaworthy api-key create`, and set SEAWORTHY_API_KEY to it";
                 return Err(Error::new(Code::Forbidden, message).hint(hint));
             }
         };

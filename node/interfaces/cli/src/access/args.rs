@@ -90,8 +90,8 @@ pub enum Key {
     /// Create an API key; it is shown only once
     #[command(after_help = "\
 Examples:
-  seaworthy key create ann --all
-  seaworthy key create deploy --grant read --grant operate:service/web-
+  seaworthy api-key create ann --all
+  seaworthy api-key create deploy --grant read --grant operate:service/web-
   SEAWORTHY_API_KEY=swk-... seaworthy service ls")]
     Create {
         /// User that the key belongs to
@@ -109,7 +109,7 @@ Examples:
     /// Create a short-lived admin API key from a manager's data directory
     #[command(after_help = "\
 Example:
-  sudo seaworthy key admin --data-dir /var/lib/seaworthy/manager
+  sudo seaworthy api-key admin --data-dir /var/lib/seaworthy/manager
 
 Use this to create a cluster's first API key, or when all keys are lost. It needs only the manager's
 data directory; the manager does not have to be running.")]
@@ -124,7 +124,7 @@ data directory; the manager does not have to be running.")]
     /// Issue a short-lived signed token (JWT) with the permissions of your API key
     #[command(after_help = "\
 Example:
-  curl -H \"Authorization: Bearer $(seaworthy key token --ttl 10m)\" http://10.0.0.1:8001/stats
+  curl -H \"Authorization: Bearer $(seaworthy api-key token --ttl 10m)\" http://10.0.0.1:8001/stats
 
 The token expires early if the API key is revoked, or when the key's old value expires after a
 rotation.")]
@@ -136,7 +136,7 @@ rotation.")]
     /// Issue a client certificate with the permissions of your API key
     #[command(after_help = "\
 Example:
-  seaworthy key certificate ann.pem --ttl 720h
+  seaworthy api-key certificate ann.pem --ttl 720h
 
 The private key is generated locally, and saved only in the file. The certificate expires early if
 the API key is revoked, or when the key's old value expires after a rotation.")]

@@ -37,7 +37,7 @@ pub(crate) struct Cluster {
     pub(crate) endpoints: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) api_key: Option<TokenText>,
-    /// Path of a file from `key certificate`. It is used if there is no API key.
+    /// Path of a file from `api-key certificate`. It is used if there is no API key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) certificate: Option<String>,
     /// Fingerprint of the cluster's certificate authority; TLS is used with it.

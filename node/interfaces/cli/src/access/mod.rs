@@ -1,4 +1,4 @@
-//! `key` and `cluster auth`: API keys with their tokens and certificates, and whether
+//! `api-key` and `cluster auth`: API keys with their tokens and certificates, and whether
 //! requests need rights.
 
 pub mod args;
@@ -83,7 +83,7 @@ pub(crate) async fn run(
             if !overlap.is_zero() {
                 text += &format!(
                     "\nThe old value works until {}. If somebody else has it, end it now:\n  \
-                     seaworthy key rotate {} --overlap 0s\n",
+                     seaworthy api-key rotate {} --overlap 0s\n",
                     table::time(end_ms),
                     made.id
                 );
@@ -154,7 +154,7 @@ fn admin(data_dir: &Path, ttl: Duration, context: &Context) -> Result<CommandOut
         let message = "an admin key is valid for at most 24h";
         return Err(Error::usage(
             message,
-            "make a key that lasts with `key create --all`",
+            "make a key that lasts with `api-key create --all`",
         ));
     }
     let path = data_dir.join(credentials_file::NAME).display().to_string();

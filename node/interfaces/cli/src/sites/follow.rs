@@ -50,6 +50,6 @@ pub(crate) fn removed(site: &SiteInfo) -> String {
 fn old_key(follower: &SiteInfo) -> String {
     let (name, source) = (&follower.name, &follower.peer.name);
     format!(
-        "if site {source} has an API key of the user {FOLLOWER_USER_PREFIX}{name}, revoke it: see `seaworthy key ls --context {source}`\n"
+        "if site {source} has an API key of the user {FOLLOWER_USER_PREFIX}{name}, revoke it: see `seaworthy api-key ls --context {source}`\n"
     )
 }

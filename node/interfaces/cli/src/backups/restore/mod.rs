@@ -295,7 +295,7 @@ fn next_steps(config: &Config, created: &Created, partitions: &[RestoredPartitio
         text += "Workers of the old cluster keep their tasks until you run: seaworthy backup adopt --yes\n";
     }
     if !created.api_keys.is_empty() {
-        text += "API keys that were revoked after this state are valid again. Revoke them: seaworthy key revoke KEY\n";
+        text += "API keys that were revoked after this state are valid again. Revoke them: seaworthy api-key revoke KEY\n";
     }
     if created.auth != AuthMode::Required {
         text += "WARNING: everybody who can reach the cluster controls it, as in the restored state. To change that: seaworthy cluster auth required\n";
