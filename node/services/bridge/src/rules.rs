@@ -44,8 +44,7 @@ impl Rules {
             String::new()
         } else {
             format!(
-                "iifname {{ {ports} }} ip daddr 127.0.0.0/8 drop
-    iifname . ether saddr . ip saddr {{ {sources} }} accept
+                "ip daddr != 127.0.0.0/8 iifname . ether saddr . ip saddr {{ {sources} }} accept
     iifname . ether saddr . arp saddr ip {{ {sources} }} accept
     iifname {{ {ports} }} drop"
             )
@@ -93,7 +92,8 @@ table bridge {table} {{
     }
 
     /// Networks are checked here, too: a container can send to a neighbour through the gateway.
-    /// The TTL tells the nodes of all machines that a connection comes from a container.
+    /// The TTL tells the nodes of all machines that a connection comes from a container. Every
+    /// packet passes `guard`, so its common case comes first, and addresses before set lookups.
     ///
     /// The first SYN to a name in `forwarded` goes to its container. A repeated one is found in
     /// `connecting`, and goes to the proxy, which waits for a task. A container's refusal gets a
@@ -144,11 +144,11 @@ table ip {table} {{
   }}
   chain guard {{
     type filter hook prerouting priority -300;
-    iifname "{bridge}" ip daddr 127.0.0.0/8 drop
+    ip saddr {own} iifname "{bridge}" ip daddr != 127.0.0.0/8 ip protocol tcp ip ttl set {CONTAINER_TTL} accept
+    ip daddr 127.0.0.0/8 iifname "{bridge}" drop
     iifname "{bridge}" ip saddr != {own} drop
-    iifname != {{ "{bridge}", "lo" }} ip daddr {own} drop
-    iifname != {{ "{bridge}", "lo" }} ip saddr {own} drop
-    iifname "{bridge}" ip protocol tcp ip ttl set {CONTAINER_TTL}
+    ip daddr {own} iifname != {{ "{bridge}", "lo" }} drop
+    ip saddr {own} iifname != {{ "{bridge}", "lo" }} drop
   }}
   chain names {{
     ip daddr {gateway} {both} dport 53 dnat to {gateway}:{DNS_PORT}
