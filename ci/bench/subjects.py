@@ -31,8 +31,9 @@ class Subject(NamedTuple):
 PUTS_AND_GETS = "the kernel takes 18 to 30 %, mostly to wake threads and for I/O; no function takes over 5 %"
 OLD_PAGES = "reading the LSM tree, with a seek per rewritten key, takes 70 to 90 %; etcd's index is in memory"
 KAFKA_REQUESTS = "41 % of the CPU time goes to handling each Kafka request on its own"
-ROUTE = "51 % of the CPU time is in the kernel, and 14 % in libc, mostly allocation"
-ROUTE_CONNECT = "`socket` and `connect` take 22 % (measured before clients shared connections)"
+ROUTE = "the kernel takes 47 %; the rest is spread over hyper, tokio and the proxy, with no function above 3 %"
+FILTER = "our packet filter and NAT take 9 % of the CPU time, and Docker's 3.5 %"
+TUNNEL_CONNECT = "59 % of the proxies' CPU time is in the kernel; a request still opens two TCP connections"
 SHIMS = "about 90 % of a shim is its own copy of the binary's constants, which are relocated for ASLR"
 
 DATABASE_LOADS = ["Redis, 1 client", "Redis, 50 clients", "Redis, 100 kB values", "pgbench, 8 clients"]
@@ -49,7 +50,7 @@ def puts_and_gets(prefix):
 
 SUBJECTS = {
     "docker": Subject("One machine, beside Docker Compose", "Docker", "containers docker", [
-        *(Row(load, aim="≥ 0.95") for load in [*DATABASE_LOADS, RECONNECTING]),
+        *(Row(load, aim="≥ 0.95", limit=FILTER) for load in [*DATABASE_LOADS, RECONNECTING]),
         Row("Ten containers respond, s", aim="≤ 0.5"),
         Row("The same as a `depends_on` chain, s", "A chain of ten responds, s"),
         Row("`apply --wait` (watches 5 s for crashes) or `up -d` returns, s", "The command returns, s"),
@@ -57,11 +58,11 @@ SUBJECTS = {
     ]),
     "tunnels": Subject("Across machines, beside two HAProxy", "HAProxy", "containers tunnels", [
         *(Row(load, aim="≥ 1") for load in DATABASE_LOADS),
-        Row("A connection per request, beside the kernel path", RECONNECTING, "≥ 0.3", peer="kernel"),
+        Row("A connection per request, beside the kernel path", RECONNECTING, "≥ 0.3", TUNNEL_CONNECT, "kernel"),
     ]),
     "routes": Subject("HTTP routes, beside HAProxy", "HAProxy", "proxy --only http,http-new", [
         Row("CPU µs per request", "http: CPU time, µs", "≤ 1", ROUTE),
-        Row("CPU µs without keep-alive", "http-new: CPU time, µs", "≤ 1", ROUTE_CONNECT),
+        Row("CPU µs without keep-alive", "http-new: CPU time, µs", "≤ 1"),
     ]),
     "etcd": Subject("Beside etcd", "etcd", "etcd load floor ranges batches failover", [
         Row("Puts/s, 1 client", "put, 1 client: calls a second"),
