@@ -10,6 +10,7 @@ import os
 import re
 import signal
 import socket
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -27,6 +28,7 @@ services:
 networks: {other: {}}
 """
 FIREWALL = "iptables -P FORWARD DROP; iptables -A FORWARD -d 10.0.0.0/8 -j REJECT"
+SO_SNDBUFFORCE = 32
 BR_NETFILTER = "/proc/sys/net/bridge/bridge-nf-call-iptables"
 
 
@@ -114,3 +116,19 @@ def test_the_kernel_forwards_a_name_while_its_task_runs(new_cluster, br_netfilte
     until("the kernel takes over", lambda: is_forwarded(*stack.connect()))
     m1.inside("nft list tables ip | sed -n 's/table \\(.*_swb.*\\)/flush map \\1 forwarded/p' | nft -f -")
     until("the map is restored", lambda: is_forwarded(*stack.connect()))
+
+
+def test_a_client_gets_what_a_task_wrote_before_it_exited(new_cluster):
+    cluster = new_cluster(size=1)
+    registry.push("library/box:latest", registry.Layer(), StopSignal="SIGKILL")
+    cluster.apply(STACK)
+    stack, data = Stack(cluster["m1"]), b"x" * 1_000_000
+    client, server = stack.connect()
+    assert is_forwarded(client, server)
+    # Most of the data stays in the closed socket, because the client does not read yet.
+    server.setsockopt(socket.SOL_SOCKET, SO_SNDBUFFORCE, 4 * len(data))
+    server.sendall(data)
+    server.close()
+    os.kill(stack.pid("db"), signal.SIGKILL)
+    time.sleep(0.5)
+    assert len(client.makefile("rb").read()) == len(data)

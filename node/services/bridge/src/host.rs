@@ -326,6 +326,13 @@ route add default via {gateway}"
         }
     }
 
+    /// Waits until a link no longer exists, which may be never.
+    pub(crate) async fn wait_until_removed(&self, link: &str) {
+        while nix::net::if_::if_nametoindex(link).is_ok() {
+            self.clock.sleep(Duration::from_millis(10)).await;
+        }
+    }
+
     pub(crate) async fn remove_link(&self, name: &str) {
         // It is usually gone already. If it stays, creating it again reports that.
         self.ip(&format!("link delete dev {name}")).await.ok();

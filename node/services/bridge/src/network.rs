@@ -22,6 +22,9 @@ use worker_protocol::assignment::Assignment;
 
 /// Pause between two checks whether the rules still exist: reloading a firewall removes them.
 const CHECK_PAUSE: Duration = Duration::from_secs(5);
+/// Time for clients to receive what a container wrote before it exited. A client that does not
+/// read delays the container's restart by this much.
+const LINGER_MAX: Duration = Duration::from_secs(2);
 
 /// Clones share everything.
 #[derive(Clone)]
@@ -425,17 +428,26 @@ impl Network for Bridge {
     }
 
     fn detach(&self, task: TaskId, attempt: u32) -> BoxFuture<'_, ()> {
-        let address = lock(&self.state).containers.get_mut(&task).and_then(|own| {
-            own.attached.take_if(|(attached, _)| *attached == attempt)?;
-            own.host_ports = None;
-            Some(own.address)
-        });
-        self.name_callers();
         Box::pin(async move {
-            let Some(address) = address else { return };
-            self.sync().await.ok();
+            let is_attempt = |(attached, _): &(u32, Arc<Assignment>)| *attached == attempt;
+            let link = match lock(&self.state).containers.get(&task) {
+                Some(own) if own.attached.as_ref().is_some_and(is_attempt) => veth(own.address),
+                _ => return,
+            };
+            // Closed sockets keep the namespace, and so its link, until they have sent their data.
+            // The exit is reported only afterwards, because that resets forwarded connections.
             self.host.unname_namespaces(Some(task)).await;
-            self.host.remove_link(&veth(address)).await;
+            let gone = self.host.wait_until_removed(&link);
+            self.clock.timeout(LINGER_MAX, gone).await.ok();
+            match lock(&self.state).containers.get_mut(&task) {
+                Some(own) if own.attached.as_ref().is_some_and(is_attempt) => {
+                    (own.attached, own.host_ports) = (None, None);
+                }
+                _ => return,
+            }
+            self.name_callers();
+            self.sync().await.ok();
+            self.host.remove_link(&link).await;
         })
     }
 
