@@ -233,11 +233,11 @@ fn cluster_moves_to_required_without_a_restart_of_a_task() {
     servers.iter_mut().for_each(Server::start);
     operator.eventually("service scale web 2");
     assert!(tasks(&operator, 2).contains(&task[0]));
-    assert_eq!(
-        starts(dir.path()).lines().count(),
-        2,
-        "one start for each task"
-    );
+    // A task is running before its shell has written anything.
+    let count = until(WAIT_TIMEOUT, "the second start", || {
+        Some(starts(dir.path()).lines().count()).filter(|count| *count >= 2)
+    });
+    assert_eq!(count, 2, "one start for each task");
     let id = &task[0];
     operator.eventually(&format!("service logs {id}"));
     let direct = ask::<Value>(worker.http, "GET", "/v1/tasks", "").unwrap_err();
