@@ -15,8 +15,8 @@
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
 //! `rolling`, `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator` and `shares`,
 //! consumer groups; `broker`, the implementation of the trait, with `reads`, `produce`, `topics`,
-//! `bundle`, `replicas`, `epochs`; `members`; `transactions` with `markers`; `backup`, `archive` and
-//! [`restore`]; `verify`; `no_listener`, a former broker; `site_feed`, `follow` and `fences`,
+//! `bundle`, `replicas`, `epochs`; `members`; `transactions` with `markers`; `backup`, `archive`
+//! and [`restore`]; `verify`; `no_listener`, a former broker; `site_feed`, `follow` and `fences`,
 //! topics that two sites share; `liveness` and `readiness`, what metadata promises.
 //!
 //! # Safety
