@@ -30,7 +30,6 @@ class Subject(NamedTuple):
 
 PUTS_AND_GETS = "the kernel takes 18 to 30 %, mostly to wake threads and for I/O; no function takes over 5 %"
 OLD_PAGES = "reading the LSM tree, with a seek per rewritten key, takes 70 to 90 %; etcd's index is in memory"
-KAFKA_REQUESTS = "41 % of the CPU time goes to handling each Kafka request on its own"
 ROUTE = "the kernel takes 47 %; the rest is spread over hyper, tokio and the proxy, with no function above 3 %"
 FILTER = "our packet filter and NAT take 9 % of the CPU time, and Docker's 3.5 %"
 TUNNEL_CONNECT = "59 % of the proxies' CPU time is in the kernel; a request still opens two TCP connections"
@@ -88,9 +87,9 @@ SUBJECTS = {
     ], "", ETCD_QUICK),
     "streams": Subject("Beside JetStream", "JetStream",
                        "streams --only seaworthy,jetstream,jetstream_synced,seaworthy_tls,jetstream_tls", [
-        Row("Single records/s", "one by one: records/s", "≥ 1", KAFKA_REQUESTS),
+        Row("Single records/s", "one by one: records/s", "≥ 1"),
         Row("The same if JetStream syncs", "one by one: records/s", peer="JetStream with syncs"),
-        Row("Single records/s, TLS and authentication", "TLS, one by one: records/s", "≥ 1", KAFKA_REQUESTS),
+        Row("Single records/s, TLS and authentication", "TLS, one by one: records/s", "≥ 1"),
         Row("Records/s in batches of 1,000", "in batches: records/s"),
     ], "--rounds 3"),
     "consumers": Subject("500 idle consumers, beside none", "No consumers", "consumers", [
