@@ -9,16 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 /// From the bottom to the top. An area uses only those below it, not those on its own level.
 const LEVELS: [&[&str]; 7] = [
     &["foundation"],
-    &["replication"],
+    &["replication", "protocol"],
     &["keys", "services", "streams", "volumes"],
     &["control"],
     &["recovery"],
     &["interfaces"],
     &["server"],
 ];
-
-/// The API's types and its client lie below all who call them, workers included.
-const BELOW_THEIR_CALLERS: [&str; 2] = ["api-types", "client"];
 
 /// Crates without a clock, a socket or a task: they must not wait for `rt` in a build.
 const PURE: [&str; 20] = [
@@ -62,10 +59,7 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
         }
         for dependency in all_dependencies(&crates, name) {
             let area = &crates[dependency].area;
-            let is_allowed = *area == user.area
-                || level(area) < level(&user.area)
-                || BELOW_THEIR_CALLERS.contains(&dependency)
-                    && level(&user.area) > level("replication");
+            let is_allowed = *area == user.area || level(area) < level(&user.area);
             if !is_allowed {
                 report(format!(
                     "{} must not depend on {area}: `{dependency}`",
@@ -80,11 +74,10 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
     found
 }
 
-/// Finds names in the lists above that no crate has.
+/// Finds names in `PURE` that no crate has.
 pub fn unknown_names(tree: &Tree) -> Vec<Finding> {
     let crates = crates(tree);
-    let names = PURE.iter().chain(&BELOW_THEIR_CALLERS);
-    names
+    PURE.iter()
         .filter(|name| !crates.contains_key(**name))
         .map(|name| {
             Finding::new(
@@ -154,19 +147,10 @@ mod tests {
     }
 
     #[test]
-    fn the_api_is_no_way_around_the_rules() {
-        let (types, fleet) = (
-            ("interfaces/api-types", "fleet"),
-            ("services/fleet", "bytes"),
-        );
-        assert_eq!(
-            findings(&[("services/worker", "api-types"), types, fleet]),
-            0
-        );
-        assert_eq!(
-            findings(&[("streams/broker", "api-types"), types, fleet]),
-            1
-        );
+    fn subsystems_may_use_the_protocol_but_replication_may_not() {
+        let types = ("protocol/api-types", "bytes");
+        assert_eq!(findings(&[("services/worker", "api-types"), types]), 0);
+        assert_eq!(findings(&[("replication/host", "api-types"), types]), 1);
     }
 
     #[test]
