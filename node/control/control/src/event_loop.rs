@@ -5,8 +5,8 @@
 //! blocked loop would miss heartbeats and cause elections.
 
 use crate::Shared;
-use crate::control::Control;
-use crate::control::control_state::{ControlState, StoreThreads};
+use crate::group::Control;
+use crate::group::control_state::{ControlState, StoreThreads};
 use crate::inputs::LoopInput;
 use crate::startup::StartupState;
 use access::AuthMode;

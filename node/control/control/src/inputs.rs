@@ -6,8 +6,8 @@
 //! campaigns against a healthy leader. Appends are refused only if the log in memory becomes too
 //! long.
 
-use crate::control::control_state::ControlState;
-use crate::control::{ControlResult, ReadsDone};
+use crate::group::control_state::ControlState;
+use crate::group::{ControlResult, ReadsDone};
 use crate::event_loop::EventLoop;
 use base::types::CONTROL_GROUP;
 use handle::Request;

@@ -2,7 +2,7 @@
 //! event loop that drives it and the other groups of the `host`.
 //!
 //! Reading order: [`prepare`], here; [`startup`], how a node finds its identity and its cluster;
-//! `event_loop` with `inputs`, their order; `control`, requests of clients, members, leases and
+//! `event_loop` with `inputs`, their order; `group`, requests of clients, members, leases and
 //! status; [`forwarded`], what followers ask the leader.
 //!
 //! # Limitations
@@ -11,7 +11,7 @@
 //! majority, but each member's incarnation must be known, because the protection against lost disks
 //! depends on it.)
 
-mod control;
+mod group;
 mod event_loop;
 pub mod forwarded;
 mod inputs;
@@ -21,7 +21,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use control::control_state;
+pub use group::control_state;
 
 use base::config::{Config, is_unspecified_address};
 use base::knobs::Knobs;

@@ -351,7 +351,7 @@ mod tests {
     #[tokio::test]
     async fn a_contested_leader_expires_no_leases() {
         let mut node = ManualNode::start().await;
-        let due = [crate::control::control_state::LeaseChange {
+        let due = [crate::group::control_state::LeaseChange {
             id: base::types::LeaseId(1),
             alive: Some((Duration::ZERO, 0)),
         }];
@@ -370,7 +370,7 @@ mod tests {
     /// Whether the node renews a lease that has a timer without an entry.
     fn renews(node: &mut ManualNode, site_lease_epoch: u64) -> bool {
         let (control, host) = node.parts();
-        let granted = crate::control::control_state::LeaseChange {
+        let granted = crate::group::control_state::LeaseChange {
             id: base::types::LeaseId(1),
             alive: Some((Duration::from_secs(60), 0)),
         };

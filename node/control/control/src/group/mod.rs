@@ -3,13 +3,13 @@
 //!
 //! Reading order: [`Control`], here; `control_state`, the state machine; `requests` with
 //! `bundles` and `responder`; `reads` and `long_reads`; `members` with `demotion` and `removal`;
-//! `leases` with `renewals`; `periodic` with `retention`; `status`; `repair`.
+//! `leases` with `renewals`; `periodic` with `retention`; `feature_level`; `status`; `repair`.
 
 mod bundles;
 pub mod control_state;
 mod demotion;
 mod leases;
-mod level;
+mod feature_level;
 mod long_reads;
 mod members;
 mod periodic;
@@ -36,7 +36,7 @@ use host::group::{Group, entries_to_apply};
 use host::groups::set::GroupSet;
 use host::{Host, failure_error};
 use leases::Leases;
-use level::FeatureLevel;
+use feature_level::FeatureLevel;
 use members::Members;
 use prost::Message as _;
 use removal::Refusals;

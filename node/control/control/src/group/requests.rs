@@ -7,7 +7,7 @@
 mod retry_tests;
 
 use super::bundles::OpenBundle;
-use super::level::FeatureLevel;
+use super::feature_level::FeatureLevel;
 use super::reads::Query;
 use super::responder::Responder;
 use super::{Control, ControlResult, respond_error};

@@ -7,7 +7,7 @@
 //! credential of the older cluster works here. After that, calls only cause a warning.
 
 use super::requires_auth;
-use crate::control::{Control, ControlResult};
+use crate::group::{Control, ControlResult};
 use crate::startup::bootstrap::find_older_cluster;
 use base::types::Role;
 use handle::Condition;
