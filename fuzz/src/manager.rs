@@ -68,7 +68,7 @@ fn send_all(input: &[u8], send: impl AsyncFn(&Manager, &[u8]) -> Option<()>) -> 
             .is_ok_and(|answer| answer.is_some());
     }
     let condition = manager.running.handle.status().condition;
-    assert_eq!(condition, handle::Condition::Running);
+    assert_eq!(condition, manager_api::Condition::Running);
     is_answered
 }
 

@@ -232,7 +232,7 @@ impl<'a> Thief<'a> {
     }
 
     /// Greets the manager `name` as another member would.
-    async fn be_a_manager(&self, name: &str, status: handle::Status) -> Option<()> {
+    async fn be_a_manager(&self, name: &str, status: manager_api::Status) -> Option<()> {
         let mut members = status.members.iter().map(|member| &member.member);
         let member = members.find(|member| member.id != status.id.0)?;
         let hello = Hello {

@@ -7,7 +7,7 @@ use super::POLL_INTERVAL;
 use crate::cluster::Cluster;
 use crate::cluster::operator;
 use crate::trace::Level;
-use handle::Condition;
+use manager_api::Condition;
 use identity::JoinToken;
 use scenarios::{Crash, failure};
 use simdisk::CrashMode;

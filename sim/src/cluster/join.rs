@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 use crate::cluster::operator;
 use crate::trace::Level;
 use base::types::Role;
-use handle::Condition;
+use manager_api::Condition;
 use scenarios::{Crash, TokenKind, failure};
 use serde_json::Value;
 use simdisk::CrashMode;

@@ -10,7 +10,7 @@ use crate::run::plan::{Plan, root_seed};
 use crate::trace::Level;
 use base::error::Code;
 use base::feature_level::MAX;
-use handle::Status;
+use manager_api::Status;
 use rand::Rng;
 use rt::Rngs;
 use scenarios::{Crash, failure};

@@ -38,7 +38,7 @@ use crate::workers::process_log::ProcessLog;
 use crate::workers::worker::WorkerProcess;
 use base::config::{Config, TokenText};
 use base::types::Role;
-use handle::{Condition, Status};
+use manager_api::{Condition, Status};
 use madsim::runtime::{Handle, NodeHandle};
 use rt::Env;
 use scenarios::Crash;
@@ -176,7 +176,7 @@ impl Cluster {
 
     /// Creates the madsim node of `name` and starts the manager on it.
     fn start_manager(&self, name: &str, config: Config, knobs: base::knobs::Knobs) {
-        let handle: Arc<Mutex<Option<handle::Handle>>> = Arc::default();
+        let handle: Arc<Mutex<Option<manager_api::Handle>>> = Arc::default();
         let exited: Arc<Mutex<Option<host::Ended>>> = Arc::default();
         let (world, recorder, place) = (self.world.clone(), self.recorder.clone(), name.to_owned());
         let (injector, observer) = (self.injector.clone(), self.observer.clone());
@@ -448,7 +448,7 @@ impl Cluster {
     }
 
     /// The handle of `name`, while it runs.
-    pub fn handle(&self, name: &str) -> Option<handle::Handle> {
+    pub fn handle(&self, name: &str) -> Option<manager_api::Handle> {
         let slots = self.lock();
         let slot = slots.get(&ProcessName::manager(name))?;
         let up = slot.run_state == RunState::On && get_shared(&slot.exited).is_none();
@@ -516,7 +516,7 @@ async fn run_manager(
     starting: impl Future<Output = Result<server::Running, server::StartError>>,
     recorder: Recorder,
     name: String,
-    handle: Arc<Mutex<Option<handle::Handle>>>,
+    handle: Arc<Mutex<Option<manager_api::Handle>>>,
     exited: Arc<Mutex<Option<host::Ended>>>,
     tell: impl FnOnce(&server::Running),
 ) {

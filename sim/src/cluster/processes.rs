@@ -94,7 +94,7 @@ pub(super) struct NodeProcess {
     pub(super) task_node: madsim::task::NodeId,
     pub(super) run_state: RunState,
     /// Handle of the running manager.
-    pub(super) handle: Arc<Mutex<Option<handle::Handle>>>,
+    pub(super) handle: Arc<Mutex<Option<manager_api::Handle>>>,
     /// Set when the process has exited by itself.
     pub(super) exited: Arc<Mutex<Option<host::Ended>>>,
     /// The supervisor does not restart it before this time.

@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use base::error::{Code, Error};
 use base::types::{Consistency, Revision};
 use bytes::Bytes;
-use handle::Handle;
+use manager_api::Handle;
 use kv::HistoryQuery;
 use kv::command::{Get, Selection};
 use madsim::time::{sleep, timeout};

@@ -11,7 +11,7 @@ use crate::run::{client_endpoint_names, endpoints};
 use base::types::Consistency;
 use client::Client;
 use futures::future::{LocalBoxFuture, join_all};
-use handle::Handle;
+use manager_api::Handle;
 use madsim::task::JoinHandle;
 use rand::Rng;
 use rt::{Env, TaskGroup};

@@ -7,7 +7,7 @@ use crate::run::report::Report;
 use crate::trace::Recorder;
 use crate::workers::service_measures::{self, Evidence};
 use base::types::Role;
-use handle::{Condition, Status};
+use manager_api::{Condition, Status};
 use scenarios::{Failure, Scenario, failure};
 use std::time::Duration;
 use workloads::keys::history::History;

@@ -114,7 +114,7 @@ fn excess(cluster: &Cluster, process: &ProcessName) -> Option<String> {
         // What an area may start a task for.
         let objects = match place.file().split('/').nth(1) {
             // A snapshot stays readable for up to twenty minutes, which is too long to wait.
-            _ if place.file().ends_with("handle/src/backup.rs") => return None,
+            _ if place.file().ends_with("manager-api/src/backup.rs") => return None,
             // The worker keeps the outcome of an export for ten minutes.
             _ if place.file().ends_with("worker/src/snapshot/mod.rs") => return None,
             Some("foundation") => sockets.len(),

@@ -5,7 +5,7 @@ use super::load::{Load, Write};
 use super::new_cluster::OldCluster;
 use super::{OTHER_CLUSTER_REFUSED, Run};
 use base::types::Consistency;
-use handle::{Handle, Status};
+use manager_api::{Handle, Status};
 use kv::command::Get;
 use scenarios::{Failure, failure};
 use std::collections::BTreeMap;

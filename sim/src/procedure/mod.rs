@@ -32,7 +32,7 @@ use crate::run::finish_report;
 use crate::run::plan::Plan;
 use crate::run::report::Report;
 use crate::trace::{Recorder, micros};
-use handle::Handle;
+use manager_api::Handle;
 use rand::Rng;
 use scenarios::{Crash, Failure, Procedure, failure};
 use simdisk::CrashMode;

@@ -7,7 +7,7 @@ use super::{Run, bugs, holder};
 use crate::cluster::shell::Printed;
 use crate::trace::Level;
 use base::types::{Index, NodeId, Role};
-use handle::Status;
+use manager_api::Status;
 use scenarios::{Crash, Failure, failure};
 use serde_json::Value;
 use std::time::Duration;

@@ -6,7 +6,7 @@ use crate::cluster::levels::NEXT;
 use crate::run::ending::RECOVERY_MAX;
 use crate::trace::Level;
 use base::feature_level::MAX;
-use handle::Condition;
+use manager_api::Condition;
 use scenarios::{Action, Crash, Failure, failure};
 use std::time::Duration;
 

@@ -12,7 +12,7 @@ use crate::streams::{CLIENT_TIMEOUT, StreamClients};
 use crate::workers;
 use backup::log::{LogPart, after, list_log};
 use base::types::Role;
-use handle::Condition;
+use manager_api::Condition;
 use scenarios::{Crash, Failure, failure};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -262,7 +262,7 @@ pub(super) async fn beside_old_cluster(run: &Run, load: &Load) -> Result<(), Fai
         .find(|handle| handle.status().role == Role::Leader);
     let keys = checks::read_keys(leader.ok_or("the old cluster has no leader")?).await?;
     let old = OldCluster {
-        statuses: handles.iter().map(handle::Handle::status).collect(),
+        statuses: handles.iter().map(manager_api::Handle::status).collect(),
         writes: [load.take_writes(), old_load.take_writes()].concat(),
         ended: run.now(),
     };

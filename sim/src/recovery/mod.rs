@@ -17,7 +17,7 @@ use crate::run::ending::{Workload, eventually};
 use crate::run::plan::{Generated, Plan};
 use crate::trace::Level;
 use fleet::secret::Secret;
-use handle::Handle;
+use manager_api::Handle;
 use scenarios::{Failure, failure};
 use state::ClusterState;
 use std::collections::BTreeSet;

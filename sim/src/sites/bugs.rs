@@ -2,7 +2,7 @@
 
 use super::Pair;
 use cluster_types::site::{Promotion, Site, SiteRole};
-use handle::Handle;
+use manager_api::Handle;
 use state::cluster::SiteChange;
 use state::site::SiteCommand;
 

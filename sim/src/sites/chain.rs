@@ -10,7 +10,7 @@ use crate::run::report::Report;
 use crate::run::{finish_report, set_limits};
 use crate::trace::{Level, Recorder};
 use cluster_types::site::{Site, SiteRole};
-use handle::Handle;
+use manager_api::Handle;
 use kv::command::{KeyValue, Put};
 use scenarios::{Crash, Failure, failure};
 use simdisk::CrashMode;

@@ -6,7 +6,7 @@ use crate::run::ending::eventually;
 use base::types::Consistency;
 use bytes::Bytes;
 use cluster_types::site::Failover;
-use handle::Handle;
+use manager_api::Handle;
 use kv::command::{Get, KeyValue};
 use scenarios::{Failure, Incident, failure};
 use serde_json::Value;

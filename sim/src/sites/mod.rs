@@ -29,7 +29,7 @@ use crate::trace::monitoring::{Monitor, SCRAPE_INTERVAL};
 use crate::trace::timeline::FaultKind;
 use crate::trace::{Level, Recorder, micros};
 use cluster_types::site::{Site, SiteRole};
-use handle::Handle;
+use manager_api::Handle;
 use rand::Rng;
 use scenarios::{Failure, Incident, Sites, failure};
 use std::sync::{Arc, Mutex, MutexGuard};

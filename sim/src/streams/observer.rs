@@ -159,7 +159,7 @@ impl StreamObserver {
         found.map(|(name, _)| name)
     }
 
-    fn control_leader(&self) -> Option<handle::Handle> {
+    fn control_leader(&self) -> Option<manager_api::Handle> {
         self.cluster.handle(&self.cluster.leader()?)
     }
 

@@ -12,7 +12,7 @@ use crate::startup::StartupState;
 use access::AuthMode;
 use base::error::{Code, Error};
 use base::types::CONTROL_GROUP;
-use handle::Request;
+use manager_api::Request;
 use host::applier::Applier;
 use host::datadir::Dirs;
 use host::group::Group;

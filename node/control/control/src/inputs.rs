@@ -10,7 +10,7 @@ use crate::group::control_state::ControlState;
 use crate::group::{ControlResult, ReadsDone};
 use crate::event_loop::EventLoop;
 use base::types::CONTROL_GROUP;
-use handle::Request;
+use manager_api::Request;
 use host::TaskResult;
 use host::applier::Batch;
 use host::groups::GroupRequest;

@@ -19,7 +19,7 @@ use base::files::sync_dir;
 use base::member::Member;
 use base::types::{CONTROL_GROUP, ClusterOrigin, Incarnation, Index, Term};
 use bootstrap::{ClusterIdentity, find_cluster};
-use handle::Request;
+use manager_api::Request;
 use host::BOOTSTRAP_POSITION;
 use host::datadir::{
     DataLoss, Dirs, FORMAT, IdentityFile, Volumes, abandon_member_data, check_format, check_layout,

@@ -4,7 +4,7 @@
 use super::{Prepared, Setup, prepare};
 use base::config::Config;
 use base::knobs::Knobs;
-use handle::Handle;
+use manager_api::Handle;
 use host::{Ended, Groups};
 use kv::command::Put;
 use rt::{Env, TaskGroup};

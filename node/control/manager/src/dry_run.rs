@@ -7,7 +7,7 @@ use base::error::Error;
 use base::records::EntryContext;
 use base::types::{ServiceId, Term, WorkerId};
 use fleet::{Command, PutCondition};
-use handle::refusal;
+use manager_api::refusal;
 use kv::command::Refused;
 use scheduler::Change;
 use scheduler::model::{ClusterView, LeaderContext, Leases, Service, Task};

@@ -12,7 +12,7 @@ use base::records::CommandResult;
 use base::types::{Consistency, Epoch, NodeId, Role, Term, WorkerId};
 use fleet::Command;
 use fleet::command::WorkerRegistration;
-use handle::Answer;
+use manager_api::Answer;
 use rt::Instant;
 use rt::net::BoxFuture;
 use scheduler::model::Status;

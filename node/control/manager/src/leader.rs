@@ -17,7 +17,7 @@ use crate::metrics::{TaskCounts, reset_fleet};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::{NodeId, Term, WorkerId};
-use handle::{Answer, QueuedCall};
+use manager_api::{Answer, QueuedCall};
 use rt::Instant;
 use scheduler::Reconciler;
 use state::ClusterState;

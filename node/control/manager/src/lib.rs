@@ -80,7 +80,7 @@ use base::knobs::Knobs;
 use base::types::{Epoch, Role, Term, WorkerId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use handle::{Condition, Handle, QueuedCall, Status, manager_addresses};
+use manager_api::{Condition, Handle, QueuedCall, Status, manager_addresses};
 use jobs::Completion;
 use leader::LeaderState;
 use rt::clock::Sleep;

@@ -2,9 +2,9 @@
 //! backups and the disks of workers contain only its ciphertext.
 //!
 //! Reading order: [`seal`], encryption and decryption, pure; [`keyfile`], the private key on disk.
-//! Other crates use them: `handle::vault` encrypts and decrypts for a manager,
-//! `handle::key_distribution` distributes the data key, `fleet::secret` has the replicated values,
-//! `worker::files::secret_files` has the files of tasks.
+//! Other crates use them: `manager_api::security::vault` encrypts and decrypts for a manager,
+//! `manager_api::security::key_distribution` distributes the data key, `fleet::secret` has the
+//! replicated values, `worker::files::secret_files` has the files of tasks.
 //!
 //! ```text
 //!  value ──▶ API of any manager ──▶ encrypted with the data key ──▶ log entry (ciphertext)

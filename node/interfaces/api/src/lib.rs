@@ -42,7 +42,7 @@ use base::browsers::CrossSiteGuard;
 use base::config::Limits;
 use base::error::Error;
 use base::sync::lock;
-use handle::Handle;
+use manager_api::Handle;
 use http::HeaderValue;
 use manager::endpoints::Endpoints;
 use rand_chacha::ChaCha8Rng;

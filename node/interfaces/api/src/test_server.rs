@@ -14,11 +14,11 @@ use base::error::{Code, Error, Refusal};
 use base::records::EntryContext;
 use base::types::{Index, NodeId, Revision, Term};
 use bytes::Bytes;
-use handle::publisher::Publisher;
+use manager_api::publisher::Publisher;
 use state::{ClusterState, MemberChange};
 
-use handle::testing::status;
-use handle::{Handle, LogEntries, ReadFreshness, Request, Status};
+use manager_api::testing::status;
+use manager_api::{Handle, LogEntries, ReadFreshness, Request, Status};
 use identity::{Authority, Credentials, Identity, Peer, PrivateKey, SigningRequest, Subject};
 use kv::WatchBatch;
 use kv::command::{
@@ -105,7 +105,7 @@ pub struct TestServer {
     pub(crate) tls: Tls,
     /// Opens TLS for all requests of the test; none: they use plain connections.
     pub(crate) client: Option<Tls>,
-    pub vault: handle::vault::Vault,
+    pub vault: manager_api::security::vault::Vault,
     /// Holds the data key of the secrets.
     _home: tempfile::TempDir,
 }
@@ -136,7 +136,7 @@ impl TestServer {
     }
 
     async fn begin(limits: Limits, has_streams: bool) -> TestServer {
-        let env = handle::testing::env();
+        let env = manager_api::testing::env();
         let tasks = TaskGroup::default();
         let (requests, queue) = mpsc::channel(64);
         let (status, picture) = watch::channel(status());
@@ -148,15 +148,15 @@ impl TestServer {
         let cluster = Arc::new(cluster);
         let timeout = Duration::from_secs(5);
         let home = tempfile::tempdir().unwrap();
-        let vault = handle::vault::Vault::new(&env, home.path().to_owned());
+        let vault = manager_api::security::vault::Vault::new(&env, home.path().to_owned());
         let handle = Handle::new(requests, picture, followed, clock, timeout, render);
-        tasks.spawn(handle::watches::dispatch(handle.clone()));
+        tasks.spawn(manager_api::watches::dispatch(handle.clone()));
         // The file of the snapshot that the loop below reports.
         let snapshots = home.path().join("snapshots");
         std::fs::create_dir(&snapshots).unwrap();
         let name = store::snapshot::file_name(4, 2);
         std::fs::write(snapshots.join(name), "snapshot").unwrap();
-        let snapshots = handle::backup::SnapshotReader::new(&env, &tasks, home.path());
+        let snapshots = manager_api::backup::SnapshotReader::new(&env, &tasks, home.path());
         let tls = Tls::new(env.clock.clone(), Arc::new(|_: &Peer| false));
         let handle = handle.with_vault(vault.clone()).with_snapshots(snapshots);
         let handle = handle.with_tls(tls.clone());
@@ -411,7 +411,7 @@ async fn run(
                 fake.changes.push(change);
                 reply.send(id).ok();
             }
-            Request::Repair(handle::repair::RepairRequest::Hashes(reply)) => {
+            Request::Repair(manager_api::repair::RepairRequest::Hashes(reply)) => {
                 drop(reply.send(Ok(vec![(Index(fake.index), 0)])));
             }
             Request::Repair(request) => request.fail(Error::new(Code::Conflict, "no store")),

@@ -61,7 +61,7 @@ impl TestTerminal {
     pub(crate) async fn new(
         answers: impl Fn(&RecordedRequest) -> (u16, String) + Send + Sync + 'static,
     ) -> Self {
-        let env = handle::testing::env();
+        let env = manager_api::testing::env();
         let tasks = TaskGroup::default();
         let asked = Arc::new(Mutex::new(Vec::new()));
         let mut listener = env.net.listen("127.0.0.1:0").await.unwrap();

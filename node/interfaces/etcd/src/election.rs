@@ -14,7 +14,7 @@ use ::kv::HistoryQuery;
 use base::error::Code;
 use base::types::Revision;
 use bytes::Bytes;
-use handle::watches::SingleWatch;
+use manager_api::watches::SingleWatch;
 
 /// Time to live of the lease for a caller that names none, seconds, as in etcd.
 const DEFAULT_TTL: i64 = 60;

@@ -8,7 +8,7 @@ use crate::messages::{HealthCheckRequest, HealthCheckResponse};
 use crate::status::{Code, PERMISSION_DENIED, STOPPED, Status};
 use base::types::Consistency;
 use bytes::Bytes;
-use handle::Condition;
+use manager_api::Condition;
 use identity::Needed;
 use identity::rights::{Object, Role};
 use rt::budget::Purpose;

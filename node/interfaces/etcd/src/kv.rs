@@ -14,7 +14,7 @@ use crate::txn::{is_serializable, txn_command, txn_response};
 use base::config::Limits;
 use base::types::Consistency;
 use bytes::Bytes;
-use handle::ReadFreshness;
+use manager_api::ReadFreshness;
 use kv::command::{Compact, Delete, Get, GetDone, Put, Selection, Target};
 use kv::{Access, command};
 use state::command::{Done, Nothing, Op};

@@ -58,7 +58,7 @@ use base::browsers::CrossSiteGuard;
 use base::config::Limits;
 use base::error::{self, Error};
 use base::types::Consistency;
-use handle::{Checked, Handle};
+use manager_api::{Checked, Handle};
 use identity::Grants;
 use rt::budget::{Account, Budget, Reservation};
 use rt::pool::Pool;

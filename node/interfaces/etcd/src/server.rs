@@ -11,8 +11,8 @@ use base::config::Limits;
 use bytes::Bytes;
 use h2::server::{Builder, Connection, SendResponse};
 use h2::{Ping, PingPong, RecvStream};
-use handle::builtin::Builtin;
-use handle::{Condition, Handle, Status};
+use manager_api::security::builtin::Builtin;
+use manager_api::{Condition, Handle, Status};
 use http::Request;
 use rand_core::RngCore;
 use rt::budget::{Budget, Purpose};
@@ -248,7 +248,7 @@ async fn serve_calls(
         if client.is_stranger() && node.grants(client, &credential()).is_err() {
             stranger_calls += 1;
             if connection.num_wired_streams().max(stranger_calls) > STRANGER_CALLS_MAX {
-                return Err("too many calls without a valid key".to_owned());
+                return Err("too many requests without a valid API key".to_owned());
             }
         }
         start_call(node, client, handshake, tasks, request, respond);

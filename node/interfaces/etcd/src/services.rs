@@ -6,7 +6,7 @@ use crate::grpc::{late, timeout};
 use crate::messages::{AnyRequest, AuthenticateRequest};
 use crate::status::{CALL_EVICTED, Code, STOPPED, Status};
 use crate::{Call, Node, auth, cluster, election, health, kv, lease, snapshot, txn, watch};
-use handle::Checked;
+use manager_api::Checked;
 use http::HeaderMap;
 use identity::Grants;
 use rt::TaskGroup;

@@ -63,7 +63,7 @@ statuses! {
     NO_LEADER = Unavailable "etcdserver: no leader";
     STOPPED = Unavailable "etcdserver: server stopped";
     TIMEOUT = Unavailable "etcdserver: request timed out";
-    CALL_EVICTED = Unavailable "etcdserver: too many calls wait for authentication";
+    CALL_EVICTED = Unavailable "etcdserver: too many requests are waiting for authentication";
     CANCELLED = Cancelled "context canceled";
     SESSION_EXPIRED = Unknown "mutex: session is expired";
     NOT_ELECTED = Unknown "election: not leader";
@@ -131,9 +131,9 @@ impl From<Refused> for Status {
             Refusal::Conflict => LEASE_EXISTS,
             // By an operator, not for lack of space.
             Refusal::ReadOnly | Refusal::NotPrimary => {
-                described(Code::FailedPrecondition, &handle::refusal(refused))
+                described(Code::FailedPrecondition, &manager_api::refusal(refused))
             }
-            _ => handle::refusal(refused).into(),
+            _ => manager_api::refusal(refused).into(),
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The service `Watch`: one stream with any number of watches.
 //!
-//! Events come from the manager's dispatcher ([`handle::watches`]). A watch that is behind reads
-//! the next batch of history only after the client has taken the last answer, and shares that read
-//! with the others of its stream. If the client is too slow, the history that it needs is
+//! Events come from the manager's dispatcher ([`manager_api::watches`]). A watch that is behind
+//! reads the next batch of history only after the client has taken the last answer, and shares that
+//! read with the others of its stream. If the client is too slow, the history that it needs is
 //! compacted, and the watch is cancelled with the revision from which it can start again.
 //!
 //! All events of a revision are in one answer, unless the client accepts fragments.
@@ -20,8 +20,8 @@ use crate::status::{NO_LEADER, PERMISSION_DENIED, STOPPED, Status, TOO_MANY_REQU
 use base::error::{Code, Error};
 use base::types::Revision;
 use bytes::Bytes;
-use handle::Condition;
-use handle::watches::Subscription;
+use manager_api::Condition;
+use manager_api::watches::Subscription;
 use kv::{Access, HistoryQuery, PREVIOUS_BYTES_MAX};
 use prost::Message;
 use rt::budget::{Purpose, Reservation};
@@ -90,7 +90,7 @@ struct Watches {
     progress_requested: Option<Revision>,
     subscription: Subscription,
     /// Only read: to wait for it would wake this stream for each commit.
-    status: watch::Receiver<handle::Status>,
+    status: watch::Receiver<manager_api::Status>,
 }
 
 /// Serves the watches of a stream until the client ends it.

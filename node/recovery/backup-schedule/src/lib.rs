@@ -17,7 +17,7 @@ mod storage;
 use base::error::Error;
 use base::types::{Index, Role, Term};
 use cluster_types::backup_schedule::BackupReport;
-use handle::{Condition, Handle};
+use manager_api::{Condition, Handle};
 use job::Jobs;
 use rt::storage::Storage;
 use rt::{Env, TaskGroup};

@@ -3,7 +3,7 @@
 use crate::job::{Job, Jobs, redact};
 use crate::{Setup, storage};
 use cluster_types::backup_schedule::{BackupReport, BackupSchedule, CREDENTIALS_SECRET};
-use handle::Handle;
+use manager_api::Handle;
 use operator::backups::topics::TopicChoice;
 use operator::backups::volumes::VolumeChoice;
 use operator::backups::{self, Options, Repository};

@@ -9,7 +9,7 @@ use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, Role, Term};
 use control::testing::{Running, start};
-use handle::Handle;
+use manager_api::Handle;
 use host::datadir::{Dirs, read_identity_file, write_identity_file};
 use host::groups::log::{NotOpened, is_used, open_as};
 use kv::command::{Get, Put};

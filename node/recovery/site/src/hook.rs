@@ -6,7 +6,7 @@
 use base::config;
 use base::types::{Consistency, Role};
 use cluster_types::site::Site;
-use handle::Handle;
+use manager_api::Handle;
 use rt::Env;
 use rt::processes::{Command, KillWith, Signal};
 use state::ClusterState;

@@ -31,7 +31,7 @@ use broker::ClusterBroker;
 use catalog::Catalog;
 use cluster_types::site::{PEER_KEY_SECRET, Site, SitePeer, SiteRole, SiteWitness};
 use fleet::secret::Secret;
-use handle::Handle;
+use manager_api::Handle;
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use rt::{Env, Instant, TaskGroup};

@@ -13,7 +13,7 @@ use api_types::operations::ReadSiteState;
 use base::error::Error;
 use base::types::Consistency;
 use cluster_types::site::{SiteRole, SiteState};
-use handle::site::SiteLease;
+use manager_api::site::SiteLease;
 use state::cluster::SiteChange;
 use std::time::Duration;
 

@@ -4,14 +4,14 @@ use base::error::Error;
 use base::records::CommandResult;
 use base::types::{Consistency, NodeId, Role};
 use broker::control::{ControlGroup, IsReady, Status};
-use handle::{Condition, Handle};
+use manager_api::{Condition, Handle};
 use rt::net::BoxFuture;
 use std::sync::Arc;
 use topics::{Command, StreamsView};
 
 pub(crate) struct BrokerControl {
     handle: Handle,
-    status: tokio::sync::watch::Receiver<handle::Status>,
+    status: tokio::sync::watch::Receiver<manager_api::Status>,
 }
 
 impl BrokerControl {
@@ -103,6 +103,6 @@ impl ControlGroup for BrokerControl {
     }
 }
 
-fn is_running(status: &handle::Status) -> bool {
+fn is_running(status: &manager_api::Status) -> bool {
     status.condition == Condition::Running
 }

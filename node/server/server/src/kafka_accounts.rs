@@ -2,8 +2,8 @@
 
 use access::{AccessSettings, AuthMode};
 use base::types::Consistency;
-use handle::Handle;
-use handle::builtin::Builtin;
+use manager_api::Handle;
+use manager_api::security::builtin::Builtin;
 use identity::ApiKey;
 use rt::Stream;
 use rt::net::BoxFuture;

@@ -1,9 +1,9 @@
 //! A manager as one process: listeners, replica, HTTP API and manager task.
 //!
 //! Reading order: [`start`], which the program and the simulator call; then what it starts:
-//! [`control::prepare`], [`api::serve`], [`manager::run`], [`handle::key_distribution::run`],
-//! [`handle::certificates::run`], [`broker::ClusterBroker`] with [`kafka::Server`],
-//! [`site::run`] and [`etcd::serve`].
+//! [`control::prepare`], [`api::serve`], [`manager::run`],
+//! [`manager_api::security::key_distribution::run`], [`manager_api::security::certificates::run`],
+//! [`broker::ClusterBroker`] with [`kafka::Server`], [`site::run`] and [`etcd::serve`].
 
 mod broker_control;
 mod kafka_accounts;
@@ -16,8 +16,8 @@ use base::knobs::Knobs;
 use base::types::Consistency;
 use broker::ClusterBroker;
 use control::{Prepared, Setup};
-use handle::backup::SnapshotReader;
-use handle::{Condition, Handle, Status};
+use manager_api::backup::SnapshotReader;
+use manager_api::{Condition, Handle, Status};
 pub use host::Ended;
 use host::Groups;
 use kafka::server::{Context, Limits};
@@ -235,7 +235,7 @@ pub async fn start_with_remote(
     });
     let handle = handle.with_snapshots(snapshots);
     client_tls.install(&tls, &tasks);
-    tasks.spawn(handle::watches::dispatch(handle.clone()));
+    tasks.spawn(manager_api::watches::dispatch(handle.clone()));
     let broker_control = Arc::new(broker_control::BrokerControl::new(handle.clone()));
     let broker = kafka_listener.map(|listener| {
         let address = advertise_kafka.unwrap_or_else(|| listener.local_address());
@@ -307,12 +307,12 @@ pub async fn start_with_remote(
     ));
     tasks.spawn(manager::repair::run(handle.clone()));
     tasks.spawn(manager::run(env, knobs, handle.clone(), metrics, calls));
-    tasks.spawn(handle::key_distribution::run(
+    tasks.spawn(manager_api::security::key_distribution::run(
         clock,
         handle.clone(),
         vault.clone(),
     ));
-    tasks.spawn(handle::certificates::run(handle.clone(), vault, tls));
+    tasks.spawn(manager_api::security::certificates::run(handle.clone(), vault, tls));
     let (exit_sender, ended) = oneshot::channel();
     consensus.detach(async move {
         // Maybe nobody waits for the end.

@@ -45,7 +45,7 @@ const PARTS: [(&str, &[&str]); 4] = [
     ("streams", &["broker", "stream", "stream-log", "topics"]),
 ];
 /// Further crates whose tests run these parts in their own process.
-const ALSO_TESTED: [&str; 5] = ["handle", "manager", "api", "kafka", "server"];
+const ALSO_TESTED: [&str; 5] = ["manager-api", "manager", "api", "kafka", "server"];
 /// So many mutants are inserted for each wanted one, since many do not compile.
 const INSERTED_PER_WANTED: usize = 2;
 /// The document with the tables.

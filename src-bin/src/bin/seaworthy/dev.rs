@@ -8,7 +8,7 @@ use base::config::{Cluster, Config, Listen, LogFormat, MemberConfig};
 use base::knobs::{Knobs, Profile};
 use cli::daemons::args::Dev;
 use cli::{Error, Exit};
-use handle::Handle;
+use manager_api::Handle;
 use rt::{Clock, Env, TaskGroup, real};
 use std::path::{Path, PathBuf};
 use std::time::Duration;

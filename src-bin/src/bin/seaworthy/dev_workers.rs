@@ -7,7 +7,7 @@ use ::worker::{RunningWorker, WorkerConfig};
 use access::Command;
 use base::config::MemberConfig;
 use cli::Error;
-use handle::Handle;
+use manager_api::Handle;
 use rt::{Clock, TaskGroup, real};
 use service::spec::Amounts;
 use std::path::Path;

@@ -10,7 +10,7 @@ use cli::args::Output;
 use cli::backups::loss::Loss;
 use cli::backups::restore::{failed, topics};
 use cli::{CommandOutput, Error, Exit, table};
-use handle::Handle;
+use manager_api::Handle;
 use kv::command::{Get, Put};
 use restore::{Created, from_backup};
 use serde_json::json;

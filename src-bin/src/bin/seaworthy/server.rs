@@ -12,7 +12,7 @@ use crate::{logs, restart};
 use base::config::{Config, Limits};
 use base::knobs::Knobs;
 use cli::{Error, Exit};
-use handle::Handle;
+use manager_api::Handle;
 use rt::budget::DEFAULT_BYTES;
 use rt::{Env, RecentLog, TaskGroup, real};
 use std::time::Duration;

@@ -11,7 +11,7 @@ use crate::start::{Running, start_copy};
 use cli::backups::restore::failed;
 use cli::{Error, Exit};
 use fleet::Fleet;
-use handle::Handle;
+use manager_api::Handle;
 use identity::{ApiKey, Grants};
 use operator::sites::drill::{Check, CopyDrill, CopyResult};
 use restore::from_backup;

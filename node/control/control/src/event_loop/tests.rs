@@ -11,7 +11,7 @@ use base::config::Config;
 use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::{GroupId, NodeId, Role};
-use handle::Handle;
+use manager_api::Handle;
 use host::group::GroupResult;
 use host::groups::hosted::GroupEvent;
 use host::groups::{GroupCall, GroupStatus};

@@ -113,7 +113,7 @@ fn values_of_txn(txn: &Txn) -> usize {
 mod tests {
     use super::*;
     use crate::event_loop::tests::ManualNode;
-    use handle::Request;
+    use manager_api::Request;
     use kv::command::Delete;
     use state::command::Done;
     use std::time::Duration;

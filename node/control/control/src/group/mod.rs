@@ -30,7 +30,7 @@ use base::member::Member;
 use base::sync::lock;
 use base::types::{CONTROL_GROUP, NodeId, Revision, Role};
 use control_state::{Changes, ControlState, Question};
-use handle::Condition;
+use manager_api::Condition;
 use host::applier::ApplyTask;
 use host::group::{Group, entries_to_apply};
 use host::groups::set::GroupSet;

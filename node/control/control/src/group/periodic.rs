@@ -119,7 +119,7 @@ mod tests {
     use base::knobs::Knobs;
     use base::types::Consistency;
     use base::types::Role;
-    use handle::Handle;
+    use manager_api::Handle;
     use kv::command::{Compact, Delete, Get, LeaseGrant, LeaseKeepAlive, Put};
     use rt::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
     use rt::net::BoxFuture;

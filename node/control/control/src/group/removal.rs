@@ -11,7 +11,7 @@
 
 use super::Control;
 use base::types::{NodeId, Role};
-use handle::Condition;
+use manager_api::Condition;
 use host::Host;
 use rt::Instant;
 use std::time::Duration;

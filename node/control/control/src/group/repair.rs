@@ -7,7 +7,7 @@ use base::error::{Code, Error};
 use base::state_hashes::StateHashes;
 use base::types::{NodeId, Role};
 use base::view::View;
-use handle::repair::RepairRequest;
+use manager_api::repair::RepairRequest;
 use host::Host;
 use kv::ReadError;
 use replica::Input;

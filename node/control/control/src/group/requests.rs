@@ -15,7 +15,7 @@ use crate::forwarded::{PeerRequest, PeerResponse};
 use base::error::{Code, Error};
 use base::types::{CONTROL_GROUP, Index, NodeId, Role};
 use bytes::Bytes;
-use handle::{LogEntries, QueuedCall, Request};
+use manager_api::{LogEntries, QueuedCall, Request};
 use host::group::GroupResult;
 use host::{Host, Requesters};
 use prost::Message as _;

@@ -3,7 +3,7 @@
 
 use super::Control;
 use base::types::{Index, NodeId, Role, Term};
-use handle::MemberStatus;
+use manager_api::MemberStatus;
 use host::Host;
 use host::limits::stall::SLOW;
 use rt::Instant;

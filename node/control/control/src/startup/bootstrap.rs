@@ -9,7 +9,7 @@ use base::error::{Code, Error};
 use base::feature_level::{self, Release};
 use base::member::Member;
 use base::types::{ClusterId, ClusterOrigin, Incarnation, NodeId};
-use handle::{Condition, Request};
+use manager_api::{Condition, Request};
 use identity::JoinToken;
 use prost::Message;
 use rt::Event;

@@ -1,13 +1,13 @@
 //! The first certificate of a manager that joins with a token. Later it issues its own
-//! ([`handle::certificates`]), but for that it needs the log, which it gets only with a
-//! certificate.
+//! ([`manager_api::security::certificates`]), but for that it needs the log, which it gets only
+//! with a certificate.
 
 use crate::Shared;
 use access::token_hash;
 use base::error::{Code, Error};
 use base::types::{Incarnation, NodeId};
 use bytes::Bytes;
-use handle::certificates::{Issuer, hosts};
+use manager_api::security::certificates::{Issuer, hosts};
 use identity::{Credentials, JoinToken, PrivateKey, SigningRequest, Subject, credentials_file};
 use rt::net::BoxFuture;
 use state::ClusterState;
@@ -39,7 +39,7 @@ pub(crate) async fn use_saved(shared: &Shared) {
     let dir = shared.host.config.data_dir.clone();
     let thread = shared.host.env.io_threads.open("certificate");
     let loaded = thread.run(move || credentials_file::load(&dir)).await;
-    // `handle::certificates` logs why a file is unusable, and replaces it.
+    // `manager_api::security::certificates` logs why a file is unusable, and replaces it.
     if let Ok(Ok(Some(credentials))) = loaded {
         drop(shared.tls.install(&credentials));
     }

@@ -12,7 +12,7 @@ use base::error::Code;
 use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::{NodeId, Revision, Role};
-use handle::{Condition, Status};
+use manager_api::{Condition, Status};
 use kv::HistoryQuery;
 use kv::command::Get;
 use restore::{ArchivedLog, NewCluster, begin_from_snapshot};

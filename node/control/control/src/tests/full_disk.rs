@@ -12,7 +12,7 @@ use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::{GroupId, Role};
-use handle::Handle;
+use manager_api::Handle;
 use host::BOOTSTRAP_POSITION;
 use kv::command::{Compact, Delete, Get, Put};
 use raft::eraftpb::ConfState;

@@ -12,7 +12,7 @@ use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::{CONTROL_GROUP, GroupId, NodeId, Role};
 use bytes::Bytes;
-use handle::Status;
+use manager_api::Status;
 use host::BOOTSTRAP_POSITION;
 use kv::command::{Delete, Put};
 use raft::eraftpb::ConfState;

@@ -8,7 +8,7 @@ use base::config::MemberConfig;
 use base::error::{Code, Error};
 use base::feature_level::MAX;
 use base::knobs::Knobs;
-use handle::{Condition, Status};
+use manager_api::{Condition, Status};
 use rt::real;
 use state::MemberChange;
 use state::command::{Command, Done, LevelDone, Op, Outcome, RaiseLevel};

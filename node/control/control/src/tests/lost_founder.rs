@@ -8,7 +8,7 @@ use base::config::{Config, NewClusterAuth, TokenText};
 use base::knobs::Knobs;
 use base::member::Member;
 use base::types::Role;
-use handle::{Condition, Status};
+use manager_api::{Condition, Status};
 use identity::{JoinToken, PrivateKey};
 use rt::{TaskGroup, real};
 use std::path::Path;

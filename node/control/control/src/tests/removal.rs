@@ -8,7 +8,7 @@ use base::config::{Config, MemberConfig};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::{NodeId, Role};
-use handle::Status;
+use manager_api::Status;
 use rt::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
 use rt::net::BoxFuture;
 use rt::{IoThread, IoThreads, real};

@@ -9,7 +9,7 @@ use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::Role;
-use handle::{Condition, Handle};
+use manager_api::{Condition, Handle};
 use kv::command::{Get, Put};
 use rt::{IoThreads, real};
 use state::MemberChange;

@@ -16,7 +16,7 @@ use base::types::{Consistency, Term};
 use decision::{Contact, Held, RETRY_AFTER_MS_MAX, Step, decide};
 use fleet::Command;
 use fleet::acme::HostStatus;
-use handle::Handle;
+use manager_api::Handle;
 use identity::credentials::pem;
 use identity::{Certificate, PrivateKey, SigningRequest};
 use rand_chacha::ChaCha8Rng;

@@ -10,7 +10,7 @@ use base::types::{Role, ServiceId, Term};
 use fleet::{Command, Fleet};
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use handle::Handle;
+use manager_api::Handle;
 use rt::Clock;
 use scheduler::model::{Service, Task};
 use scheduler::ramp::{Hold, RampKind};

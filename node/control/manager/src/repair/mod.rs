@@ -18,7 +18,7 @@ use base::types::{Consistency, NodeId, Role, Term};
 use cluster_types::repair::{RepairChange, RepairState};
 use decision::{Contact, Member, Replicas, Situation, Step};
 use futures::future::join_all;
-use handle::{Handle, MemberStatus, Status};
+use manager_api::{Handle, MemberStatus, Status};
 use kv::command::Get;
 use machines::{Action, Roles};
 use rt::Instant;

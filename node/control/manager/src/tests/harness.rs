@@ -7,9 +7,9 @@ use base::knobs::Knobs;
 use base::records::{EntryContext, JsonCommand};
 use base::types::{ClusterId, Epoch, Incarnation, NodeId, Revision, Role, Term, WorkerId};
 use fleet::Command;
-use handle::QueuedCall;
-use handle::publisher::Publisher;
-use handle::{Handle, ReadFreshness, Request, Status};
+use manager_api::QueuedCall;
+use manager_api::publisher::Publisher;
+use manager_api::{Handle, ReadFreshness, Request, Status};
 use kv::command::{GetDone, Refused};
 use rt::{Env, TaskGroup};
 use scheduler::model;
@@ -79,13 +79,13 @@ pub(super) fn knobs() -> Knobs {
 impl TestManager {
     /// A cluster of three members with this one as leader.
     pub(super) fn new(knobs: Knobs) -> TestManager {
-        TestManager::with_env(handle::testing::env(), knobs)
+        TestManager::with_env(manager_api::testing::env(), knobs)
     }
 
     pub(super) fn with_env(env: Env, knobs: Knobs) -> TestManager {
         let tasks = TaskGroup::default();
         let (requests, queue) = mpsc::channel(1_024);
-        let mut picture = handle::testing::status();
+        let mut picture = manager_api::testing::status();
         let mut third = picture.members[1].clone();
         picture.members[1].role = Role::Follower;
         (third.member.id, third.role) = (3, Role::Follower);

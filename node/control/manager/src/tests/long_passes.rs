@@ -40,7 +40,7 @@ impl IoThreadDriver for Stalling {
 
 #[tokio::test]
 async fn workers_are_answered_during_a_pass() {
-    let (mut env, threads) = (handle::testing::env(), Stalling::default());
+    let (mut env, threads) = (manager_api::testing::env(), Stalling::default());
     env.io_threads = IoThreads::new(threads.clone());
     let stall = threads.stall.write().await;
     let knobs = Knobs {

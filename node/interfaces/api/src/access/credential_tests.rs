@@ -11,7 +11,7 @@ use crate::test_server::TestServer;
 use access::{AuthMode, StoredAuthority};
 use api_types::operations::Id;
 use base::types::WorkerId;
-use handle::testing::status;
+use manager_api::testing::status;
 use identity::{
     ApiKey, Authority, Credentials, Grants, Peer, PrivateKey, SigningRequest, Subject, request,
 };

@@ -11,7 +11,7 @@ use api_types::access::{
 };
 use base::error::{Code, Error};
 use base::feature_level;
-use handle::certificates::Issuer;
+use manager_api::security::certificates::Issuer;
 use identity::UserName;
 use identity::api_key::SecretId;
 use identity::authority::{USER_LIFETIME, USER_LIFETIME_MAX};

@@ -3,7 +3,7 @@
 
 use crate::Api;
 use access::AuthMode;
-use handle::Condition;
+use manager_api::Condition;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,13 +40,14 @@ fn describe(addresses: &[String], mode: AuthMode, lacks_certificates: bool) -> O
     match mode {
         _ if addresses.is_empty() => None,
         AuthMode::Off | AuthMode::Warn => Some(format!(
-            "auth is {mode}, so everybody who reaches {} has all rights: switch to `seaworthy cluster auth required` \
-             (docs/operate/access.md), or listen on 127.0.0.1; if this is intended, set cluster.auth = \"off\" on this manager",
+            "auth is {mode}, so anyone who can reach {} has admin access: switch to `seaworthy \
+             cluster auth required` (docs/operate/access.md), or listen on 127.0.0.1; if this is \
+             intended, set cluster.auth = \"off\" on this manager",
             addresses.join(", ")
         )),
         AuthMode::Required => lacks_certificates.then(|| {
             "managers still accept members without certificates, because one of them has none: \
-             start or remove the manager that `seaworthy cluster auth` names"
+             start or remove the manager that `seaworthy cluster auth` lists"
                 .to_owned()
         }),
     }

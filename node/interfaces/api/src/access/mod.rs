@@ -57,8 +57,8 @@ use base::error::{Code, Error};
 use base::types::Consistency;
 use bytes::Bytes;
 use fleet::Fleet;
-pub(crate) use handle::Checked;
-use handle::Handle;
+pub(crate) use manager_api::Checked;
+use manager_api::Handle;
 use http::Method;
 use identity::rights::{self, Kind, Object, Right, prefix_of_keys};
 use identity::{Grants, MissingRight, Needed};
@@ -509,8 +509,8 @@ impl Caller<'_> {
     fn refusal(&self, missing: &MissingRight) -> Error {
         let hint = match &self.credential {
             Credential::None | Credential::JoinToken(_) => "the request has no API key: set SEAWORTHY_API_KEY, or send the header `Authorization: Bearer KEY`".to_owned(),
-            Credential::ApiKey(key) | Credential::Derived { key, .. } => format!("API key {} of {} lacks it", key.id, key.user),
-            Credential::AdminKey(_) => "this version of the manager does not give it to admin keys".to_owned(),
+            Credential::ApiKey(key) | Credential::Derived { key, .. } => format!("API key {} of {} does not have this permission", key.id, key.user),
+            Credential::AdminKey(_) => "this version of the manager does not grant it to admin keys".to_owned(),
         };
         forbidden(missing).hint(hint)
     }

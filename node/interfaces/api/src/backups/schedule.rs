@@ -12,7 +12,7 @@ use api_types::header::WriteHeader;
 use base::error::{Code, Error};
 use base::feature_level;
 use cluster_types::backup_schedule::CREDENTIALS_SECRET;
-use handle::backup::StorageCheck;
+use manager_api::backup::StorageCheck;
 use secrets::Plaintext;
 use state::cluster::BackupChange;
 use state::{ClusterState, ControlCommand};
@@ -42,7 +42,7 @@ pub(crate) async fn set(call: ApiRequest) -> Result<WriteHeader, Error> {
     check_level(&call)?;
     // Also without secrets: the first one would make all later backups fail.
     if cluster.backup.recovery_key.is_none() && !schedule.without_secrets {
-        let message = "there is no recovery key, so backups would lack the values of secrets";
+        let message = "there is no recovery key, so backups would not contain the values of secrets";
         let hint = "run `seaworthy backup key` and keep its output outside the cluster, or use --without-secrets";
         return Err(Error::new(Code::Conflict, message).hint(hint));
     }

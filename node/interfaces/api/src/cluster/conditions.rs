@@ -15,7 +15,7 @@ use base::types::{ServiceId, WorkerId};
 use cluster_types::site::SiteRole;
 use fleet::Fleet;
 use fleet::counts::{TaskCounts, count_tasks};
-use handle::{Condition, Status};
+use manager_api::{Condition, Status};
 use kafka::broker::PartitionInfo;
 use rt::Instant;
 use rt::budget::Purpose;
@@ -162,10 +162,10 @@ pub(crate) fn of_manager(api: &Api) -> Vec<HealthCondition> {
     }
     if let Some(broker) = cluster.streams.brokers.get(&status.id) {
         if broker.is_full {
-            let message = "it refuses records, because its disk is nearly full";
+            let message = "it rejects records because its disk is nearly full";
             add(Kind::BrokerFull, message.to_owned());
         } else if broker.details.is_at_quota {
-            let message = "its partitions refuse records: they are near `storage.stream_bytes_max`";
+            let message = "its partitions reject records: they are near `storage.stream_bytes_max`";
             add(Kind::BrokerFull, message.to_owned());
         }
     }
@@ -176,7 +176,7 @@ pub(crate) fn of_manager(api: &Api) -> Vec<HealthCondition> {
     {
         add(
             Kind::ReadOnly,
-            "read-only: an operator has set it".to_owned(),
+            "read-only: set by an operator".to_owned(),
         );
     }
     let role = cluster.site.as_ref().map(|site| site.state.role);
@@ -192,7 +192,7 @@ pub(crate) fn of_manager(api: &Api) -> Vec<HealthCondition> {
     let level = cluster.fleet.switches.level;
     if level != DegradationLevel::Normal {
         let message =
-            format!("the degradation level is {level}: services of lower classes refuse calls");
+            format!("the degradation level is {level}: lower-priority services reject requests");
         add(Kind::Degradation, message);
     }
     if let Some(message) = crate::access::exposure::problem(api) {
@@ -252,7 +252,7 @@ fn of_samples(samples: &VecDeque<Sample>) -> Vec<(Kind, String)> {
         .iter()
         .all(|(from, to)| to.shortages > from.shortages)
     {
-        let message = "clients wait for their share of its memory, or are refused";
+        let message = "its memory budget is exhausted: clients are delayed or rejected";
         found.push((Kind::MemoryShort, message.to_owned()));
     }
     found
@@ -294,7 +294,8 @@ pub(crate) fn of_status(status: &Status) -> Vec<HealthCondition> {
                 add(Kind::ManagerNotReady, warning.clone());
             }
             if status.cannot_call_leader {
-                let message = "it hears the leader, but cannot call it: it serves no writes";
+                let message = "it receives heartbeats from the leader but cannot reach it, so it \
+                               cannot serve writes";
                 add(Kind::ManagerCutOff, message.to_owned());
             }
         }
@@ -305,7 +306,7 @@ pub(crate) fn of_status(status: &Status) -> Vec<HealthCondition> {
             "the disk is nearly full: as a leader, this node refuses writes until space is freed";
         add(Kind::DiskFull, message.to_owned());
     } else if status.is_disk_stalled {
-        let message = "a write to its disk has not ended for some seconds";
+        let message = "a disk write has been stalled for several seconds";
         add(Kind::DiskStalled, message.to_owned());
     } else if lag > READY_LAG_MAX {
         let message = format!("{lag} committed entries are not applied yet");
@@ -313,7 +314,7 @@ pub(crate) fn of_status(status: &Status) -> Vec<HealthCondition> {
     }
     if let Some(reason) = &status.partitions_lost {
         let message =
-            format!("its replicas are closed: the log of its partitions is lost ({reason})");
+            format!("its replicas are offline: the log of its partitions is lost ({reason})");
         add(Kind::PartitionsLost, message);
     }
     if let Some(reason) = &status.no_snapshot {
@@ -383,12 +384,12 @@ fn of_all_but_task_counts(
             let details = cluster.fleet.worker_details.get(&worker.id);
             let since_ms = details.map_or(0, |details| details.changed_ms);
             let seconds = api.handle.log_time_ms().saturating_sub(since_ms) / 1_000;
-            (Kind::WorkerDown, format!("is down, for {}", rough(seconds)))
+            (Kind::WorkerDown, format!("is down (for {})", rough(seconds)))
         } else if worker.unreachable_ms.is_some() {
             let state = "is not responding, and its machine is unreachable";
             (Kind::WorkerSilent, state.to_owned())
         } else if let Some(silence) = silent.get(&worker.id) {
-            let state = format!("is not responding, for {}", rough(silence.as_secs()));
+            let state = format!("is not responding (for {})", rough(silence.as_secs()));
             (Kind::WorkerSilent, state)
         } else {
             continue;
@@ -470,7 +471,7 @@ fn of_archive(cluster: &ClusterState, now_ms: u64) -> Option<HealthCondition> {
     (lag_ms > archive.lag_ms_max).then(|| {
         let lag_s = lag_ms / 1_000;
         let message = format!(
-            "the archive of topics is {lag_s} s behind: a restore would lose those records"
+            "the topic archive is {lag_s} s behind: a restore would lose those records"
         );
         Kind::ArchiveLags.of("", message)
     })
@@ -508,16 +509,16 @@ fn of_topics(api: &Api) -> Vec<HealthCondition> {
                         `seaworthy topic rm`";
             (Kind::TopicUnavailable, lost, what)
         } else if unavailable > 0 {
-            let what = "cannot be used: they have no leader";
+            let what = "are unavailable: they have no leader";
             (Kind::TopicUnavailable, unavailable, what)
         } else if topic.full > 0 {
-            let what = "refuse records: their managers are full";
+            let what = "reject writes: their managers are out of space";
             (Kind::RecordsRefused, topic.full, what)
         } else if topic.under_replicated > 0 {
             (
                 Kind::UnderReplicated,
                 topic.under_replicated,
-                "lack a replica",
+                "are under-replicated",
             )
         } else {
             continue;

@@ -17,7 +17,7 @@ use axum::response::Response;
 use base::error::{Code, Error};
 use base::sync::lock;
 use bytes::Bytes;
-use handle::{Condition, Status};
+use manager_api::{Condition, Status};
 use http::StatusCode;
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -207,7 +207,7 @@ pub(crate) fn not_ready(status: &Status) -> Option<Error> {
         return refuse(Code::NoLeader, "no leader".to_owned());
     }
     if status.cannot_call_leader {
-        return refuse(Code::NoLeader, "it cannot call the leader".to_owned());
+        return refuse(Code::NoLeader, "it cannot reach the leader".to_owned());
     }
     let lag = status.commit_index.0.saturating_sub(status.applied_index.0);
     (lag > READY_LAG_MAX).then(|| {

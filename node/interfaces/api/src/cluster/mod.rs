@@ -50,7 +50,7 @@ pub(crate) async fn discover(call: ApiRequest) -> Result<Discovery, Error> {
     let settled = authority.filter(|record| record.previous.is_none());
     Ok(Discovery {
         cluster_id: status.cluster_id,
-        endpoints: handle::manager_addresses(&status),
+        endpoints: manager_api::manager_addresses(&status),
         authority: settled.map(|record| record.root.fingerprint().to_string()),
     })
 }

@@ -10,7 +10,7 @@ use api_types::repair::{
 use base::error::{Code, Error};
 use base::types::{Index, NodeId, Role, WorkerId};
 use futures::future::join_all;
-use handle::Status;
+use manager_api::Status;
 use kafka::verify::RecordsDigest;
 use std::collections::BTreeMap;
 

@@ -10,7 +10,7 @@ use api_types::header::ReadHeader;
 use api_types::what_if::{RisksAnswer, WhatIfAnswer, WhatIfRequest};
 use base::error::Error;
 use base::types::{NodeId, Role};
-use handle::Status;
+use manager_api::Status;
 use state::ClusterState;
 use std::time::Duration;
 use what_if::{Input, Manager};

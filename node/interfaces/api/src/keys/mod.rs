@@ -302,7 +302,7 @@ async fn propose(
 fn split_outcome(outcome: Outcome) -> Result<(WriteHeader, Done), Error> {
     let place = write_header(&outcome);
     match outcome.done {
-        Some(Done::Refused(refused)) => Err(handle::refusal(refused)),
+        Some(Done::Refused(refused)) => Err(manager_api::refusal(refused)),
         Some(done) => Ok((place, done)),
         None => Err(Error::new(Code::Internal, "the outcome has no result").with_unknown_outcome()),
     }

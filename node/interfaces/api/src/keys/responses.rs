@@ -5,7 +5,7 @@ use api_types::header::{ReadHeader, WriteHeader};
 use api_types::kv::{DeleteResult, PutResult, RangeResult, Record};
 use api_types::text::to_text;
 use base::types::{Incarnation, Index, LeaseId, NodeId, Revision};
-use handle::{MemberStatus, ReadFreshness, Status};
+use manager_api::{MemberStatus, ReadFreshness, Status};
 use kv::command::{DeleteDone, GetDone, KeyValue, PutDone};
 use state::command::Outcome;
 

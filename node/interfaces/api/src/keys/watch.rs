@@ -1,9 +1,9 @@
 //! `GET /v1/watch`: changes of keys as server-sent events, from any revision that is not compacted.
 //!
-//! Events come from [`handle::watches`], the next batch only after the connection has taken the
-//! last one. So a slow client holds little memory. If it is too slow, the history that it needs is
-//! compacted, and the stream ends with an error event. Only the last event of a revision carries an
-//! `id`: a client that disconnects within a revision resumes (`Last-Event-ID`) with the whole
+//! Events come from [`manager_api::watches`], the next batch only after the connection has taken
+//! the last one. So a slow client holds little memory. If it is too slow, the history that it needs
+//! is compacted, and the stream ends with an error event. Only the last event of a revision carries
+//! an `id`: a client that disconnects within a revision resumes (`Last-Event-ID`) with the whole
 //! revision and misses nothing. While the watched keys do not change, `progress` events are sent,
 //! which advance the `id` too. Only a write finds out that a client has gone.
 
@@ -20,8 +20,8 @@ use base::error::{Code, Error};
 use base::types::Revision;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use handle::watches::SingleWatch;
-use handle::{Condition, Status};
+use manager_api::watches::SingleWatch;
+use manager_api::{Condition, Status};
 use http::header::CACHE_CONTROL;
 use http::{HeaderValue, StatusCode};
 use kv::command::KeyEvent;

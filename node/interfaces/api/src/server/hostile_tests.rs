@@ -6,7 +6,7 @@
 
 use crate::test_server::{TestServer, parse};
 use base::config::Limits;
-use handle::Condition;
+use manager_api::Condition;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;

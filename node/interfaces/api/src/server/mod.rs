@@ -30,7 +30,7 @@ use crate::Api;
 use crate::server::routes::HttpService;
 use crate::workers::access::Connected;
 use base::sync::lock;
-use handle::Condition;
+use manager_api::Condition;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -84,7 +84,7 @@ pub(crate) async fn accept(api: Arc<Api>, tasks: TaskGroup, listener: Box<dyn Li
 /// Resolves when the node is stopping or has ended.
 async fn stopping(api: Arc<Api>) {
     let mut status = api.handle.subscribe_status();
-    let stops = |status: &handle::Status| status.condition == Condition::Stopping;
+    let stops = |status: &manager_api::Status| status.condition == Condition::Stopping;
     // An error means that the replica has ended.
     status.wait_for(stops).await.ok();
 }

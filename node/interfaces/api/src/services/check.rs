@@ -28,7 +28,7 @@ pub(crate) async fn check(call: ApiRequest, body: ChangesRequest) -> Result<Read
                 copy.fleet
                     .check_new_secret(&name, stack.as_deref())
                     .map_err(refusal_error)?;
-                handle::check_secret(&name, bytes)?;
+                manager_api::check_secret(&name, bytes)?;
                 new_secrets += 1;
                 let room = copy.fleet.check_room_for_secrets(new_secrets);
                 room.map_err(refusal_error)?;

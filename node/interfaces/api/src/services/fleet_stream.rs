@@ -8,7 +8,7 @@ use crate::keys::watch::{end_error, event_stream, is_stopping, last_event};
 use axum::response::Response;
 use base::error::{Code, Error};
 use base::types::Revision;
-use handle::Status;
+use manager_api::Status;
 use kv::HistoryQuery;
 use state::ClusterState;
 use std::sync::Arc;

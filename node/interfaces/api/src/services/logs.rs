@@ -16,7 +16,7 @@ use base::types::{ClusterId, TaskId, WorkerId};
 use bytes::Bytes;
 use cluster_types::backup::BackupSettings;
 use fleet::Fleet;
-use handle::certificates::Issuer;
+use manager_api::security::certificates::Issuer;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use identity::Rejection;

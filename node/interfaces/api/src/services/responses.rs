@@ -10,7 +10,7 @@ use base::types::{ServiceId, TaskId};
 use fleet::Fleet;
 use fleet::counts::count_tasks;
 use fleet::secret::Secret;
-use handle::MemberStatus;
+use manager_api::MemberStatus;
 use scheduler::model::{Service, Status, Task, Volume, Worker};
 use scheduler::replicas::Redundancy;
 use service::spec::{Amounts, Spec};

@@ -14,7 +14,7 @@ use base::view::record_hash;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use fleet::Fleet;
-use handle::Handle;
+use manager_api::Handle;
 use kv::site::{Cursor, Feed, FeedQuery};
 use secrets::{PublicKey, Sealed};
 use state::ClusterState;
@@ -181,7 +181,7 @@ async fn seal(
     key: PublicKey,
 ) -> Result<Option<Sealed>, Error> {
     if cluster.site.is_none() {
-        let message = "this cluster is not paired with another site, so it gives out no secrets";
+        let message = "this cluster is not paired with another site, so it does not export secrets";
         return Err(Error::new(Code::Conflict, message));
     }
     let Some((version, value)) = handle.open_secret(cluster, name).await? else {

@@ -9,7 +9,7 @@ use api_types::header::WriteHeader;
 use api_types::params::MEMBER;
 use base::error::{Code, Error};
 use base::types::NodeId;
-use handle::Status;
+use manager_api::Status;
 use topics::placement::Assignments;
 use topics::{Command, Streams};
 

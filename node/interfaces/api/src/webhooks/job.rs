@@ -11,7 +11,7 @@ use base::sync::lock;
 use base::types::{Consistency, Role};
 use cluster_types::webhooks::url_secret;
 use futures::future::join_all;
-use handle::Condition;
+use manager_api::Condition;
 use rt::{IoThread, IoThreads};
 use state::{ClusterState, ControlCommand};
 use std::io;

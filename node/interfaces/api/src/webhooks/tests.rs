@@ -183,7 +183,7 @@ fn one_of_the_connected_survivors_reports() {
                 id: NodeId(1),
                 name: name.to_owned(),
                 health: Some(crate::cluster::health::answer(
-                    &handle::testing::status(),
+                    &manager_api::testing::status(),
                     conditions,
                 )),
                 unreachable: String::new(),

@@ -9,7 +9,7 @@ use base::error::{Code, Error};
 use base::types::NodeId;
 use bytes::Bytes;
 use fleet::Fleet;
-use handle::Status;
+use manager_api::Status;
 use http::Request;
 use http::header::HOST;
 use proxy::allowed_ips;
@@ -159,7 +159,7 @@ pub(crate) async fn confirm_address(api: &Api, machine: &MachineInfo) -> Result<
         // Without the reason, which would tell the caller what runs there.
         _ => {
             let (name, address) = (name.escape_debug(), address.escape_debug());
-            let message = format!("worker {name} does not answer at its address {address}");
+            let message = format!("worker {name} does not respond at its address {address}");
             let hint = "start it with an address that managers can reach (--listen, --advertise)";
             Err(invalid(message).hint(hint))
         }

@@ -16,7 +16,7 @@ use base::error::{Code, Error};
 use base::feature_level;
 use base::types::{NodeId, Role};
 use cluster_types::machine::{MachineChange, MachineUpdate};
-use handle::{MemberStatus, Status};
+use manager_api::{MemberStatus, Status};
 use identity::Needed;
 use identity::rights::Right;
 use service::constraint::ROLE_LABEL;
@@ -139,7 +139,7 @@ impl<'a> Target<'a> {
                 status,
             }),
             _ => Err(conflict(
-                format!("this cluster has no worker {id} with the caller's data directory"),
+                format!("this cluster has no worker {id} with the client's data directory"),
                 "see the log of the worker",
             )),
         }

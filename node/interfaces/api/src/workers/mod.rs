@@ -18,8 +18,8 @@ use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, ENDPOINTS_INDEX, EPOCH, WA
 use base::error::{Code, Error};
 use base::sync::lock;
 use base::types::WorkerId;
-use handle::certificates::Issuer;
-use handle::{Handle, manager_addresses};
+use manager_api::security::certificates::Issuer;
+use manager_api::{Handle, manager_addresses};
 use identity::Subject;
 use manager::assignments;
 use state::ClusterState;
@@ -272,7 +272,7 @@ pub(crate) async fn endpoints(call: ApiRequest) -> Result<EndpointsAnswer, Error
 }
 
 /// The managers that serve etcd's protocol, with the address.
-pub(crate) fn etcd_ports(handle: &handle::Handle) -> Vec<(u64, String)> {
+pub(crate) fn etcd_ports(handle: &manager_api::Handle) -> Vec<(u64, String)> {
     let members = handle.status().members.into_iter();
     let ports = members.map(|status| (status.member.id, status.member.etcd));
     ports.filter(|(_, address)| !address.is_empty()).collect()

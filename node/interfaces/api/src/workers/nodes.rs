@@ -13,7 +13,7 @@ use base::error::{Code, Error};
 use base::types::{Consistency, Role, WorkerId};
 use fleet::{Command, Fleet};
 
-use handle::{MemberStatus, Status};
+use manager_api::{MemberStatus, Status};
 use scheduler::model::Worker;
 use service::status::Availability;
 use state::ClusterState;
@@ -118,7 +118,7 @@ impl LastContacts {
         Self::ask_through(&call.api.handle).await
     }
 
-    pub(crate) async fn ask_through(handle: &handle::Handle) -> Self {
+    pub(crate) async fn ask_through(handle: &manager_api::Handle) -> Self {
         if handle.status().leader_info().is_none() {
             return LastContacts::default();
         }

@@ -9,7 +9,7 @@ use base::config::Config;
 use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::Role;
-use handle::Handle;
+use manager_api::Handle;
 use rt::real;
 use serde_json::{Value, json};
 use std::time::Duration;

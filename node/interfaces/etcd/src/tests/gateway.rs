@@ -352,7 +352,7 @@ async fn clients_can_ask_for_the_version() {
 #[tokio::test]
 async fn a_removed_manager_refuses_calls_that_need_no_leader() {
     let server = TestServer::new().await;
-    (server.status).send_modify(|status| status.condition = handle::Condition::Removed);
+    (server.status).send_modify(|status| status.condition = manager_api::Condition::Removed);
     for path in ["cluster/member/list", "maintenance/status", "auth/status"] {
         assert_eq!(
             post(&server, path, "{}").await["message"],

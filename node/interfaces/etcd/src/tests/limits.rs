@@ -429,11 +429,11 @@ async fn the_health_service_needs_no_key_and_follows_the_leader() {
 async fn watches_leave_room_for_writes_in_the_queue_of_the_replica() {
     let (env, tasks) = (rt::real::env("test").unwrap(), rt::TaskGroup::default());
     let (requests, queue) = tokio::sync::mpsc::channel(8);
-    let (_told, status) = tokio::sync::watch::channel(handle::testing::status());
-    let (_publisher, cluster) = handle::publisher::Publisher::new();
+    let (_told, status) = tokio::sync::watch::channel(manager_api::testing::status());
+    let (_publisher, cluster) = manager_api::publisher::Publisher::new();
     let (clock, timeout) = (env.clock.clone(), Duration::from_secs(60));
     let metrics = Arc::new(String::new);
-    let handle = handle::Handle::new(requests, status, cluster, clock, timeout, metrics);
+    let handle = manager_api::Handle::new(requests, status, cluster, clock, timeout, metrics);
     for _ in 0..20 {
         let handle = handle.clone();
         let query = kv::HistoryQuery::new(Revision(1), "a", "");
@@ -528,7 +528,7 @@ async fn a_manager_that_stops_closes_its_connections() {
     let (_calls, connection) = h2::client::handshake(stream).await.unwrap();
     server
         .status
-        .send_modify(|status| status.condition = handle::Condition::Stopping);
+        .send_modify(|status| status.condition = manager_api::Condition::Stopping);
     in_time(&server, connection).await.ok();
     server.stop().await;
 }

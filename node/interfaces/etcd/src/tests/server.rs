@@ -7,10 +7,10 @@ use base::view::Memory;
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
-use handle::memory::cover;
-use handle::publisher::Publisher;
-use handle::testing::status;
-use handle::{Handle, LeaseStatus, ReadFreshness, Request, Status};
+use manager_api::memory::cover;
+use manager_api::publisher::Publisher;
+use manager_api::testing::status;
+use manager_api::{Handle, LeaseStatus, ReadFreshness, Request, Status};
 use prost::Message;
 use rt::budget::Budget;
 use rt::{Env, TaskGroup};
@@ -51,7 +51,7 @@ impl TestServer {
     }
 
     pub(super) async fn within(limits: Limits) -> TestServer {
-        let env = handle::testing::env();
+        let env = manager_api::testing::env();
         let tasks = TaskGroup::default();
         let (requests, queue) = mpsc::channel(64);
         let (status_sender, seen) = watch::channel(status());
@@ -60,7 +60,7 @@ impl TestServer {
         let (clock, timeout) = (env.clock.clone(), Duration::from_secs(5));
         let render = Arc::new(String::new);
         let handle = Handle::new(requests, seen, subscriber, clock, timeout, render);
-        tasks.spawn(handle::watches::dispatch(handle.clone()));
+        tasks.spawn(manager_api::watches::dispatch(handle.clone()));
         let reads = Arc::default();
         tasks.spawn(replica(queue, status_sender.clone(), Arc::clone(&reads)));
         let listener = env.net.listen("127.0.0.1:0").await.unwrap();

@@ -4,7 +4,7 @@
 use base::config::Config;
 use base::knobs::Knobs;
 use bytes::Bytes;
-use handle::Condition;
+use manager_api::Condition;
 use kafka::apis::{API_VERSIONS, Api};
 use kafka::messages::records::*;
 use kafka::wire::{Reader, Wire, Writer};

@@ -17,7 +17,7 @@ use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::{GroupId, NodeId, Role};
 use client::Client as HttpClient;
-use handle::Condition;
+use manager_api::Condition;
 use kafka::apis::*;
 use kafka::messages::admin::*;
 use kafka::messages::cluster::*;

@@ -10,7 +10,7 @@ use base::error::Code;
 use base::records::EntryContext;
 use base::types::{Epoch, NodeId, TaskId, WorkerId};
 use fleet::{Command, WorkerDetails};
-use handle::vault::Vault;
+use manager_api::security::vault::Vault;
 use rt::real;
 use scheduler::model::Task;
 use secrets::seal::{KEY_BYTES, KeyPair};

@@ -10,7 +10,7 @@ use super::requires_auth;
 use crate::group::{Control, ControlResult};
 use crate::startup::bootstrap::find_older_cluster;
 use base::types::Role;
-use handle::Condition;
+use manager_api::Condition;
 use host::Host;
 use rt::Instant;
 use std::time::Duration;

@@ -6,9 +6,10 @@
 //! immediately, because it sees the request first. The other managers follow one after the other,
 //! so that a leader with an empty disk waits for a second, not forever.
 //!
-//! After a rotation ([`crate::rotation`]) the leader also encrypts the secrets with the new key.
+//! After a rotation ([`crate::security::rotation`]) the leader also encrypts the secrets with the
+//! new key.
 
-use crate::vault::Vault;
+use crate::security::vault::Vault;
 use crate::{Condition, Handle, Status};
 use base::error::Error;
 use base::records::JsonCommand;

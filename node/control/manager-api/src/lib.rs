@@ -1,46 +1,44 @@
-//! The interface of a manager inside its process: a cloneable [`Handle`] over the bounded request
-//! queue of the replica.
+//! The in-process API of a manager, on which its HTTP, etcd and Kafka servers, its background jobs
+//! and the simulator are built.
 //!
-//! The HTTP server, the command `dev` and the simulator use nothing else. Every call ends: with a
-//! response, or with an [`Error`] that states whether the command may have taken effect.
+//! A [`Handle`] is a cloneable sender to the bounded request queue of the control group. Every call
+//! returns: with a response, or with an [`Error`] that states whether the command may have taken
+//! effect. The other modules are the services that all protocols share on top of it.
 //!
-//! Reading order: [`Status`], [`Request`] and [`Handle`], here; [`last_seen`],
-//! contacts of workers. For secrets: [`vault`], encryption and decryption; `put_secret`, storing a
-//! value; [`key_distribution`], distribution of the data key to all managers; [`certificates`], the
-//! certificate authority and this manager's certificates. [`backup`]: what a backup needs.
-//! [`site`]: writes and reads of keys, which depend on the role of the site. `history`: reads for
-//! [`watches`]. [`memory`]: the same for clients. `members`: membership changes.
+//! Reading order:
+//!
+//! - The handle: [`Status`], [`Request`] and [`Handle`], here; [`publisher`], the applied state;
+//!   [`memory`], requests within a client's memory budget; `refusal`, errors of rejected commands.
+//! - [`watches`]: delivers changes of keys to their watchers.
+//! - [`security`]: secrets, certificates and authentication.
+//! - Operations: `members`, `restart`, [`repair`], [`backup`], and [`site`] for standby sites.
+//! - Monitoring: `status_metrics`, and [`last_seen`], the last contact with each worker.
+//!
+//! This crate has no Raft code: the crate `control` receives the requests and executes them.
 
 pub mod backup;
-pub mod builtin;
-pub mod certificates;
-mod history;
-pub mod key_distribution;
-mod keys;
 pub mod last_seen;
 mod members;
 pub mod memory;
 pub mod publisher;
-mod put_secret;
 mod refusal;
 pub mod repair;
 mod restart;
-mod rotation;
+pub mod security;
 pub mod site;
 mod status_metrics;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
-pub mod vault;
 pub mod watches;
 
-pub use keys::Checked;
-pub use put_secret::check_secret;
 pub use refusal::refusal;
+pub use security::authentication::Checked;
+pub use security::put_secret::check_secret;
 
 use crate::backup::SnapshotReader;
 use crate::last_seen::LastSeen;
 use crate::publisher::Subscriber;
-use crate::vault::Vault;
+use crate::security::vault::Vault;
 use access::AuthMode;
 use base::error::{Code, Error, Leader};
 use base::feature_level::Release;
@@ -382,7 +380,7 @@ impl Handle {
         metrics: std::sync::Arc<dyn Fn() -> String + Send + Sync>,
     ) -> Self {
         Handle {
-            history_places: history::places(&requests),
+            history_places: watches::history::places(&requests),
             watches: Arc::default(),
             requests,
             status,

@@ -3,9 +3,9 @@
 //!
 //! The new authority is accepted at once, and managers and workers get new certificates. The old
 //! one is accepted until all of them have theirs, because a worker may be away. An operator can end
-//! this earlier. Secrets are encrypted again by the leader ([`crate::key_distribution`]).
+//! this earlier. Secrets are encrypted again by the leader ([`crate::security::key_distribution`]).
 
-use crate::certificates::is_rotating;
+use crate::security::certificates::is_rotating;
 use crate::{Handle, Status};
 use access::Command;
 use base::error::{Code, Error};

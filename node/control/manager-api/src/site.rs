@@ -1,7 +1,7 @@
 //! What a manager of a site needs: the primary's lease, the age of a standby's keys, and secrets
 //! for the other site.
 
-use crate::vault::no_share;
+use crate::security::vault::no_share;
 use crate::{Handle, ReadFreshness, Request, refusal};
 use base::error::{Code, Error};
 use base::sync::lock;
@@ -182,7 +182,7 @@ impl Handle {
         let (vault, version) = (self.vault()?, secret.newest());
         let pair = vault.pair().await?;
         let key = vault.data_key(&pair, cluster, self.status.borrow().id);
-        let value = crate::vault::open_value(cluster, &key.ok_or_else(no_share)?, name, version);
+        let value = crate::security::vault::open_value(cluster, &key.ok_or_else(no_share)?, name, version);
         Ok(value.map(|value| (version, value)))
     }
 

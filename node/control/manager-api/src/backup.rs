@@ -2,7 +2,7 @@
 //! the recovery key, and the check of a schedule's storage.
 
 use crate::Handle;
-use crate::vault::no_share;
+use crate::security::vault::no_share;
 use base::error::{Code, Error};
 use base::sync::lock;
 use base::types::{Index, Term};

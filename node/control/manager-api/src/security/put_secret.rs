@@ -1,7 +1,7 @@
 //! Stores a value: encrypts it before anything is proposed, and acknowledges it only when a
 //! majority of the managers can decrypt it.
 
-use crate::vault::{Vault, no_share, open_value};
+use crate::security::vault::{Vault, no_share, open_value};
 use crate::{Handle, Status};
 use base::error::{Code, Error};
 use base::records::CommandResult;

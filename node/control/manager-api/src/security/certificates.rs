@@ -6,8 +6,8 @@
 //! in the data directory, with its private key: a manager uses it again after a restart, and
 //! operators make admin keys with it ([`identity::admin_key`]).
 
-use crate::rotation::managers_without_certificate;
-use crate::vault::Vault;
+use crate::security::rotation::managers_without_certificate;
+use crate::security::vault::Vault;
 use crate::{Condition, Handle, Status};
 use access::{AuthMode, Command, StoredAuthority};
 use base::error::{Code, Error};

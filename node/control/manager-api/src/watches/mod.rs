@@ -8,6 +8,7 @@
 //! makes watches fall behind: an old start revision, a full queue, a failed read. So it waits for
 //! no client, loses no event, and leaves the errors to those who can report them.
 
+pub(crate) mod history;
 mod intervals;
 mod registry;
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Encryption and decryption of secrets by a manager: its key pair, the data key from its share,
 //! values for workers, and the certificate authority.
 
-use crate::certificates::Issued;
+use crate::security::certificates::Issued;
 use access::{Holder, KeyRotation, Keyring, PreviousKey};
 use base::error::{Code, Error};
 use base::sync::lock;
@@ -493,7 +493,7 @@ pub(crate) fn open_value(
 }
 
 /// The error while this manager has no share of the data key.
-pub(super) fn no_share() -> Error {
+pub(crate) fn no_share() -> Error {
     let message = "this manager cannot decrypt secrets yet: it has not received the data key";
     Error::new(Code::TooStale, message).hint(
         "it receives the key from another manager within seconds; retry, or use another manager",
