@@ -46,7 +46,7 @@ def test_an_invitation_only_joins_in_its_role(new_cluster):
     m1.cli(re.search(r"seaworthy (cluster token rm .*)", printed)[1])
     revoked = re.search(r"seaworthy (join \S+ \S+)", printed)[1]
     for flags in "", "--worker-only":
-        expect("the invitation is refused", f"! {binary()} {revoked} {flags} --data-dir other")
+        expect("the invitation was rejected", f"! {binary()} {revoked} {flags} --data-dir other")
 
 
 def test_clients_outlive_the_first_machine_and_its_key_does_not(cluster):

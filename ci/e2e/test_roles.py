@@ -97,7 +97,7 @@ def test_a_machine_that_left_returns_with_its_volume(new_cluster):
         m2.boot(invitation(m1))
 
     leave = f"leave --force --data-dir {m2.data}"
-    m2.cli(leave, "Its volumes stay")
+    m2.cli(leave, "Its volumes remain")
     rejoin()
     m1.cli("service exec t-db -- cat /rows/a", "42", seconds=60)
 

@@ -147,7 +147,7 @@ fn cluster_is_restored_after_the_loss_of_all_machines() {
         &[],
         &[&restore[..], &["--recovery-key-file", text(&wrong)]].concat(),
     );
-    assert!(message.contains("does not open the backup"), "{message}");
+    assert!(message.contains("cannot decrypt the backup"), "{message}");
     let restored = json(&[], &[&restore[..], &with_key].concat());
     assert_eq!(
         (&restored["keys"], &restored["secrets_readable"]),
@@ -164,7 +164,7 @@ fn cluster_is_restored_after_the_loss_of_all_machines() {
     let (code, message) = refused(&[], &[&["backup", "verify"], &from[..]].concat());
     assert!(code == 7 && message.contains(&name), "{code} {message}");
     let (_, message) = refused(&[], &[&restore[..], &with_key].concat());
-    assert!(message.contains("is damaged"), "{message}");
+    assert!(message.contains("is corrupt"), "{message}");
 
     servers[0].start();
     assert_eq!(value_of(&servers[..1], "a"), "before");
@@ -244,7 +244,7 @@ fn old_cluster_keeps_working_beside_the_restored_one() {
     let joined = members.iter().filter(|member| member.incarnation.0 != 0);
     assert_eq!(joined.count(), 1, "members of the old cluster do not join");
     let log = fs::read_to_string(new[0].home.join("log")).unwrap();
-    assert!(log.contains("the caller belongs to cluster"), "{log}");
+    assert!(log.contains("peer belongs to cluster"), "{log}");
 }
 
 #[test]
@@ -431,7 +431,7 @@ fn archived_log_restores_any_moment_after_a_backup() {
     let verify = [&["backup", "verify"], &from[..]].concat();
     let (code, message) = refused(&[], &verify);
     let end = format!("restored up to entry {} (20", first["last_entry"]);
-    let is_reported = message.contains("lacks the entries") && message.contains(&end);
+    let is_reported = message.contains("is missing entries") && message.contains(&end);
     assert!(code == 7 && is_reported, "{code} {message}");
     fs::rename(&aside, &middle).unwrap();
     assert_eq!(json(&[], &verify)["log"]["last_entry"], last["last_entry"]);

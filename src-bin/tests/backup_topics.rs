@@ -152,7 +152,7 @@ fn check_damage(servers: &mut [Server], storage: &Path, restore: &str) {
     check(servers, "is missing");
     bytes[500] ^= 1;
     fs::write(&file, &bytes).unwrap();
-    check(servers, "checksum is wrong");
+    check(servers, "checksum mismatch");
     bytes[500] ^= 1;
     fs::write(&file, &bytes).unwrap();
 

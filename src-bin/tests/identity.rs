@@ -347,7 +347,7 @@ fn check_tokens_and_audit(operator: &Operator, dir: &Path) {
             .then_some(())
     });
     let refused = by_context.run("events --audit").unwrap_err();
-    assert!(refused.contains("the right `admin`"), "{refused}");
+    assert!(refused.contains("the permission `admin`"), "{refused}");
 
     let mut command = by_context.command("events --follow");
     let mut following = command.stdout(Stdio::piped()).spawn().unwrap();
@@ -395,7 +395,7 @@ fn check_certificates(operator: &Operator, servers: &[Server], worker: &Worker) 
     assert!(answer.contains("HTTP/1.1 200"), "{answer}");
     until(WAIT_TIMEOUT, "a refusal at the peer port", || {
         let answer = s_client(peer, "", &hello());
-        answer.contains("has shown no certificate").then_some(())
+        answer.contains("presented no certificate").then_some(())
     });
     check_user_certificate(operator, (manager, peer), worker);
     let answer = openssl(worker.http, "", "GET", "/v1/tasks", "");
@@ -419,7 +419,7 @@ fn check_certificates(operator: &Operator, servers: &[Server], worker: &Worker) 
         "{answer}"
     );
     let answer = openssl(manager, &holder, "GET", "/v1/nodes", "");
-    assert!(answer.contains("the right `read`"), "{answer}");
+    assert!(answer.contains("the permission `read`"), "{answer}");
     let answer = openssl(manager, &holder, "POST", "/v1/auth/token", "{}");
     assert!(answer.contains("HTTP/1.1 403"), "{answer}");
     let answer = s_client(peer, &holder, &hello());
@@ -454,7 +454,7 @@ fn new_cluster_is_closed_from_the_beginning_and_opened_on_a_managers_host() {
     let until_up = |operator: &Operator| {
         until(WAIT_TIMEOUT, "a refusal", || {
             let error = operator.run("kv put a 1").unwrap_err();
-            error.contains("the right `operate").then_some(())
+            error.contains("the permission `operate").then_some(())
         });
     };
     until_up(&operator);

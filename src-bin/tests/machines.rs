@@ -114,7 +114,7 @@ fn one_command_on_each_machine_makes_a_cluster() {
     fourth.expect("node ls --output json", "\"forbidden\"");
 
     moves_and_restores_a_volume(&first);
-    first.expect("init --data-dir data", "already runs");
+    first.expect("init --data-dir data", "is already running");
     first.stop();
     second.expect("kv put without first --output json", "\"revision\"");
     first.expect("init --data-dir data --name z", "was set up with");

@@ -90,6 +90,6 @@ fn many_connections_leave_descriptors_for_the_log() {
             ask::<Value>(server.http, "GET", "/v1/cluster", "").ok()
         });
         let log = std::fs::read_to_string(server.home.join("log")).unwrap();
-        assert!(log.contains("limits.connections_max is lowered"), "{log}");
+        assert!(log.contains("limits.connections_max was lowered"), "{log}");
     }
 }

@@ -76,7 +76,7 @@ with Servers() as servers:
     opened, forged = https(servers.context("root")), servers.context("forged")
     assert answers(opened)
     servers.write("server.key", "broken")
-    wait_for("a warning", lambda: "stay in use" in servers.log("n1"))
+    wait_for("a warning", lambda: "keeping the previous" in servers.log("n1"))
     assert server_name() == "server"
     servers.certificate("server", common_name="renewed")
     wait_for("the new certificate", lambda: server_name() == "renewed")

@@ -209,7 +209,7 @@ fn calls_have_their_callers(one: &Machine) {
         pairs(&format!("{limited} shop-app")),
         "(outside) shop-app, shop-app shop-app, shop-app shop-my-db"
     );
-    one.refuses(limited, "the right `read`");
+    one.refuses(limited, "the permission `read`");
 }
 
 fn only_the_intended_ways_are_open(one: &Machine, two: &Machine) {

@@ -127,10 +127,11 @@ fn unknown_host_error(host: &str) -> Error {
 fn cross_site_error(header: &str, value: &str) -> Error {
     Error::new(
         Code::Forbidden,
-        format!("a web page of another site made this request ({header}: {value})"),
+        format!("cross-site request rejected ({header}: {value})"),
     )
     .hint(
-        "programs must not send this header; a reverse proxy must forward the browser's `Host` header",
+        "non-browser clients must not send this header; a reverse proxy must forward the \
+         browser's `Host` header",
     )
 }
 

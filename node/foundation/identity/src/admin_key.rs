@@ -34,11 +34,11 @@ const TEXT_BYTES_MAX: usize = 2 * CERTIFICATE_BYTES_MAX;
 pub enum AdminKeyRefused {
     #[error("the admin key is incomplete or wrong")]
     Wrong,
-    #[error("the admin key has expired: make another one")]
+    #[error("the admin key has expired: create a new one")]
     Expired,
     #[error("the admin key is valid for more than {LIFETIME_MAX:?}: check the clocks")]
     TooLong,
-    #[error("the admin key was not made by a manager of this cluster: {0}")]
+    #[error("the admin key was not issued by a manager of this cluster: {0}")]
     Rejected(#[from] Rejection),
 }
 

@@ -77,7 +77,7 @@ pub type ApiKeyText = Zeroizing<String>;
 /// Why an API key is not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApiKeyRefused {
-    #[error("the API key is wrong")]
+    #[error("the API key is invalid")]
     Wrong,
     #[error("the API key has expired")]
     Expired,

@@ -82,9 +82,9 @@ pub struct PreviousAuthority {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RotationRefused {
-    #[error("the previous authority is still accepted: finish that rotation first")]
+    #[error("the previous CA is still trusted: finish that rotation first")]
     Unfinished,
-    #[error("this manager cannot read the key of the authority")]
+    #[error("this manager cannot read the CA's private key")]
     KeyUnreadable,
 }
 

@@ -46,7 +46,7 @@ pub struct Malformed(pub String);
 impl Certificate {
     pub fn from_der(der: &[u8]) -> Result<Self, Malformed> {
         if der.len() > CERTIFICATE_BYTES_MAX {
-            let reason = format!("{} bytes are too many", der.len());
+            let reason = format!("{} bytes exceed the size limit", der.len());
             return Err(Malformed(reason));
         }
         let malformed = |error: x509_cert::der::Error| Malformed(error.to_string());
@@ -211,7 +211,7 @@ impl FromStr for Serial {
     type Err = Malformed;
 
     fn from_str(text: &str) -> Result<Self, Malformed> {
-        let invalid = || Malformed("a serial number is hex digits".to_owned());
+        let invalid = || Malformed("a serial number must be hexadecimal".to_owned());
         decode_vec(text).map(Serial).map_err(|_| invalid())
     }
 }

@@ -41,12 +41,12 @@ impl Credentials {
             return Err(wrong("the certificate is for another key"));
         }
         let identity = certificate.identity();
-        let identity = identity.ok_or_else(|| wrong("the certificate names no node or user"))?;
+        let identity = identity.ok_or_else(|| wrong("the certificate does not identify a node or user"))?;
         if identity.cluster != trust.cluster {
             return Err(wrong("the certificate is for another cluster"));
         }
         if !trust.roots().any(|root| certificate.names_issuer(root)) {
-            return Err(wrong("the certificate was issued by an unknown authority"));
+            return Err(wrong("the certificate was issued by an unknown CA"));
         }
         Ok(Credentials {
             key,

@@ -94,7 +94,7 @@ impl SigningRequest {
         let signature = DerSignature::from_bytes(request.signature.raw_bytes())
             .map_err(|_| malformed("not signed with ECDSA"))?;
         if request.algorithm.oid != ECDSA_SHA256 || key.verify(&body, &signature).is_err() {
-            return Err(malformed("the signature does not fit the key"));
+            return Err(malformed("the signature does not match the key"));
         }
         let hosts = hosts_in(&request).ok_or_else(|| malformed("invalid host names"))?;
         Ok(SigningRequest {

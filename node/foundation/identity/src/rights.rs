@@ -151,7 +151,7 @@ pub struct Grants {
 
 /// A request is refused because its caller lacks a right.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this needs the right `{missing}`, which the caller does not have")]
+#[error("permission denied: this request requires the permission `{missing}`")]
 pub struct MissingRight {
     /// The smallest grant that would permit the request.
     pub missing: Grant,
@@ -467,7 +467,7 @@ impl FromStr for Grant {
 
     fn from_str(text: &str) -> Result<Self, InvalidGrant> {
         if text.len() > GRANT_BYTES_MAX {
-            return Err(InvalidGrant("the right is too long".to_owned()));
+            return Err(InvalidGrant("the permission is too long".to_owned()));
         }
         let (name, limit) = match text.split_once(':') {
             Some((name, limit)) => (name, Some(limit)),
@@ -477,7 +477,7 @@ impl FromStr for Grant {
             return match limit.and_then(|limit| limit.strip_prefix("topic/")) {
                 Some(prefix) => Ok(Grant::Write(prefix.to_owned())),
                 None => Err(InvalidGrant(format!(
-                    "{text:?} is not a right; use `write:topic/PREFIX`, or the role `operate`"
+                    "{text:?} is not a permission; use `write:topic/PREFIX`, or the role `operate`"
                 ))),
             };
         }
@@ -507,10 +507,10 @@ impl FromStr for Grant {
         match limit {
             None => Ok(Grant::Right(right, String::new())),
             Some(_) if !has_limits => {
-                Err(InvalidGrant(format!("{name} cannot be limited: {text:?}")))
+                Err(InvalidGrant(format!("{name} cannot be scoped: {text:?}")))
             }
             Some("") => Err(InvalidGrant(format!(
-                "{text:?}: write `{name}` for no limit"
+                "{text:?}: write `{name}` for unrestricted access"
             ))),
             Some(top) if right == Right::HostPaths && !is_plain_path(top.as_bytes()) => Err(
                 InvalidGrant(format!("{text:?}: the path must be absolute, without `..`")),
@@ -531,7 +531,7 @@ fn unknown_name(text: &str) -> InvalidGrant {
     let roles = Role::VARIANTS.join(", ");
     let rights = Right::VARIANTS.join(", ");
     InvalidGrant(format!(
-        "{text:?} is not a right; roles are {roles}, other rights {rights}"
+        "{text:?} is not a permission; roles are {roles}, other permissions are {rights}"
     ))
 }
 

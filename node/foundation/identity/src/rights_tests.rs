@@ -46,7 +46,7 @@ fn refusal_names_the_missing_right() {
     let refusal = |needed| operator.check(&needed).unwrap_err().to_string();
     assert_eq!(
         refusal(service(Role::Operate, "db")),
-        "this needs the right `operate:service/db`, which the caller does not have"
+        "permission denied: this request requires the permission `operate:service/db`"
     );
     let all = Needed::Role(Role::Operate, Object::Cluster);
     assert!(refusal(all).contains("`operate`"));
@@ -118,11 +118,11 @@ fn invalid_grants_are_explained() {
             "read:tasks/web",
             "key, service, secret, topic, group, transaction, volume",
         ),
-        ("tokens:x", "cannot be limited"),
+        ("tokens:x", "cannot be scoped"),
         ("host-paths:srv", "absolute"),
         ("host-paths:/a/../b", "without `..`"),
         ("secret-values:", "write `secret-values`"),
-        ("", "is not a right"),
+        ("", "is not a permission"),
     ] {
         let error = text.parse::<Grant>().unwrap_err().to_string();
         assert!(error.contains(hint), "{text}: {error}");

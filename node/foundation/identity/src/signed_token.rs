@@ -51,9 +51,9 @@ pub struct Claims {
 /// Why a token is not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenRefused {
-    #[error("the token is incomplete, or was not made by `seaworthy api-key token`")]
+    #[error("the token is incomplete, or was not created by `seaworthy api-key token`")]
     Malformed,
-    #[error("the token was not signed by this cluster's authority")]
+    #[error("the token was not signed by this cluster's CA")]
     UnknownAuthority,
     #[error("the token belongs to another cluster, {0}")]
     OtherCluster(ClusterId),

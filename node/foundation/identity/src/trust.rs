@@ -59,7 +59,9 @@ pub enum Rejection {
     #[error("the peer has no usable certificate: {0}")]
     Malformed(String),
     #[error(
-        "the peer's certificate was not issued by this cluster's authority; set SEAWORTHY_AUTHORITY to what `api-key admin` prints on a manager; a node that missed `cluster rotate-keys` needs a new join token"
+        "the peer's certificate was not issued by this cluster's CA; set SEAWORTHY_AUTHORITY to \
+         what `api-key admin` prints on a manager; a node that missed `cluster rotate-keys` needs \
+         a new join token"
     )]
     UnknownAuthority,
     #[error("the peer belongs to another cluster, {0}")]
@@ -83,7 +85,7 @@ impl Peer {
         let identity = certificate
             .identity()
             .filter(|_| !certificate.is_authority());
-        let identity = identity.ok_or_else(|| malformed("it names no node or user".to_owned()))?;
+        let identity = identity.ok_or_else(|| malformed("it does not identify a node or user".to_owned()))?;
         Ok(Peer {
             identity: identity.clone(),
             certificate,
@@ -142,7 +144,7 @@ impl TrustBundle {
             certificates.into_iter().partition(Certificate::is_root);
         let mut roots = roots.into_iter();
         let root = roots.next();
-        let root = root.ok_or_else(|| Malformed("no certificate of an authority".to_owned()))?;
+        let root = root.ok_or_else(|| Malformed("no CA certificate".to_owned()))?;
         let cross_signed = others.into_iter().find(Certificate::is_authority);
         Ok(TrustBundle {
             cluster,

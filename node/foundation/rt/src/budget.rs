@@ -78,7 +78,7 @@ pub struct Exhausted;
 impl From<Exhausted> for base::error::Error {
     fn from(exhausted: Exhausted) -> Self {
         let error = Self::new(base::error::Code::Overloaded, exhausted.to_string());
-        error.hint("retry later, and read the answers that wait; see `limits.memory_bytes`")
+        error.hint("retry later, and read the pending responses; see `limits.memory_bytes`")
     }
 }
 

@@ -34,7 +34,7 @@ pub trait ImagesDriver: Send + Sync {
     fn blob(&self, image: &str, digest: &str) -> BoxFuture<'static, Result<Blob, Error>>;
     /// The same registries with other credentials, in the format of Docker's `config.json`.
     fn with_credentials(&self, _text: &str) -> Result<Images, String> {
-        Err("these registries accept no credentials".to_owned())
+        Err("these registries do not accept credentials".to_owned())
     }
 }
 

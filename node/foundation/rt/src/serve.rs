@@ -51,7 +51,7 @@ struct Table {
 
 /// An owner has its share of the connections of a port.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{owner} has {open} connections to this node, which is its share of {most}")]
+#[error("{owner} has {open} connections to this node, which is its share of the limit of {most}")]
 pub struct TooManyConnections {
     owner: String,
     open: usize,
@@ -64,7 +64,7 @@ impl Port {
             name,
             connections_max: connections_max.max(2),
             budget: budget.clone(),
-            strangers: budget.account("callers without a key"),
+            strangers: budget.account("unauthenticated clients"),
             table: Mutex::default(),
         }))
     }
@@ -140,7 +140,7 @@ impl Port {
                 tracing::warn!(
                     port,
                     from = victim,
-                    "too many connections of unknown callers"
+                    "too many unauthenticated connections"
                 );
             }
         }

@@ -58,7 +58,7 @@ pub fn open_or_create(dir: &Path, fresh: &[u8; KEY_BYTES]) -> Result<KeyPair, St
                 return Ok(KeyPair::from_private(&private));
             }
             let shown = path.display();
-            tracing::error!(path = %shown, "the key file is damaged; it was renamed and a new key is created");
+            tracing::error!(path = %shown, "the key file is corrupt; renamed it and generating a new key");
             fs::rename(&path, dir.join(DAMAGED)).map_err(describe_error("rename"))?;
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}

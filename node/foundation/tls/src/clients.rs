@@ -89,7 +89,7 @@ impl ClientCertificate {
     pub fn refusal(&self) -> String {
         match self {
             ClientCertificate::Cluster(_) => {
-                "the client certificate or its API key has ended".to_owned()
+                "the client certificate or its API key has expired or was revoked".to_owned()
             }
             ClientCertificate::External { name, .. } => match name.parse::<UserName>() {
                 Ok(_) => format!(

@@ -19,7 +19,7 @@ use tokio_rustls::TlsConnector;
 
 /// How often the files are read, to notice their renewal.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
-const USABLE: &str = "it must be a certificate of X.509 version 3 with its own key, which is RSA, P-256, P-384 or Ed25519";
+const USABLE: &str = "it must be an X.509 v3 certificate with a matching RSA, P-256, P-384 or Ed25519 key";
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct PemFile {
@@ -84,9 +84,9 @@ async fn reload(tls: Tls, thread: IoThread, settings: ClientTls, files: PemFiles
         match read.and_then(|files| files.rules(&settings)) {
             Ok(rules) => {
                 tls.0.client_rules.send_replace(rules);
-                tracing::info!("loaded the changed files of client_tls");
+                tracing::info!("reloaded the client_tls files");
             }
-            Err(why) => tracing::warn!("the previous files of client_tls stay in use: {why}"),
+            Err(why) => tracing::warn!("cannot reload the client_tls files; keeping the previous ones: {why}"),
         }
     }
 }

@@ -146,15 +146,15 @@ pub enum Error {
 /// Why the other side refuses this node's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    #[error("the peer says that this node was removed, or its certificate revoked")]
+    #[error("the peer reports that this node was removed, or its certificate revoked")]
     Revoked,
-    #[error("the peer says that this certificate has expired")]
+    #[error("the peer reports that this certificate has expired")]
     Expired,
-    #[error("the peer does not know the authority of this certificate")]
+    #[error("the peer does not trust the CA of this certificate")]
     UnknownAuthority,
     #[error("the peer requires a certificate")]
     CertificateRequired,
-    #[error("the peer refuses this certificate")]
+    #[error("the peer rejected this certificate")]
     Other,
 }
 

@@ -55,7 +55,7 @@ impl Jobs {
         F: Future<Output = Result<T, String>> + Send + 'static,
     {
         let permit = Arc::clone(&self.permits).try_acquire_owned();
-        let permit = permit.map_err(|_| "earlier storage requests hang: check the mounts")?;
+        let permit = permit.map_err(|_| "earlier storage requests are still hanging: check the mounts")?;
         let tasks = TaskGroup::new(self.setup.env.spawner.on_new_thread("backup"));
         let working = Box::pin(work(Job {
             setup: self.setup.clone(),

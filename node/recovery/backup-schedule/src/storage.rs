@@ -98,7 +98,7 @@ async fn examine(
 ) -> Result<(), String> {
     let read = storage.read(probe, 0..CONTENT.len() as u64).await;
     if read.map_err(|error| error.to_string())? != CONTENT {
-        return Err("it returns other bytes than it was given".to_owned());
+        return Err("the data read back differs from the data written".to_owned());
     }
     if let Some(object) = &check.object {
         let read = storage.read(object, 0..1).await;

@@ -134,7 +134,7 @@ pub async fn store(
     if stored.digest() != sent.digest() {
         return Err(Error::Damaged {
             name: object.name,
-            why: "the storage returns other bytes than it was given".to_owned(),
+            why: "the data read back from the storage differs from the data written".to_owned(),
         });
     }
     Ok(object)

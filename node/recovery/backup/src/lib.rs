@@ -40,7 +40,7 @@ pub enum Error {
     #[error(transparent)]
     Storage(#[from] rt::storage::Error),
     /// The backup is incomplete or damaged.
-    #[error("backup {name} is damaged: {why}")]
+    #[error("backup {name} is corrupt: {why}")]
     Damaged { name: String, why: String },
     /// Another version wrote the backup, in another format.
     #[error("{0}")]

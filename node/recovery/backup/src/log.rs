@@ -252,10 +252,10 @@ pub async fn fetch_part(storage: &Storage, part: &LogPart) -> Result<Bytes, Erro
     };
     let (entries, footer) = (content.slice(..at), &content[at..]);
     if footer[4..] != MAGIC {
-        return Err(damaged("it does not end like a part of a log, version 1"));
+        return Err(damaged("it has no valid log archive footer (version 1)"));
     }
     if footer[..4] != crc32c::crc32c(&entries).to_le_bytes() {
-        return Err(damaged("its checksum is wrong"));
+        return Err(damaged("checksum mismatch"));
     }
     let decoded = decode_entries(&entries).map_err(|why| damaged(&why))?;
     let range = (decoded.first(), decoded.last());
@@ -263,7 +263,7 @@ pub async fn fetch_part(storage: &Storage, part: &LogPart) -> Result<Bytes, Erro
         (Some(first), Some(last)) if (first.index, last.index) == (part.first.0, part.last.0) => {
             Ok(entries)
         }
-        _ => Err(damaged("it has other entries than its name says")),
+        _ => Err(damaged("its entries do not match its name")),
     }
 }
 

@@ -165,7 +165,7 @@ impl Manifest {
         };
         let (name, version) = footer[8..].split_at(MAGIC.len() - 1);
         if name != &MAGIC[..MAGIC.len() - 1] {
-            return Err("it does not end like a backup; it may be incomplete".to_owned());
+            return Err("it has no valid backup footer; it may be incomplete".to_owned());
         }
         if version != &MAGIC[MAGIC.len() - 1..] {
             return Err(refusal("the backup", u32::from(version[0]), 1));
@@ -182,7 +182,7 @@ impl Manifest {
         };
         let json = &rest[at..];
         if crc32c::crc32c(json) != number(4) {
-            return Err("its manifest is damaged".to_owned());
+            return Err("its manifest is corrupt".to_owned());
         }
         let manifest: Manifest =
             serde_json::from_slice(json).map_err(|error| format!("its manifest: {error}"))?;

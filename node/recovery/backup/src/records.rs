@@ -156,14 +156,14 @@ impl PartName {
         let range = span.at..span.at.saturating_add(span.bytes);
         let bytes = storage.read(&self.object(), range).await?;
         if crc32c::crc32c(&bytes) != span.checksum {
-            return Err(self.damaged("a checksum is wrong"));
+            return Err(self.damaged("checksum mismatch"));
         }
         Ok(bytes)
     }
 
     /// `bytes` is the length of the object.
     async fn read_contents(self, storage: &Storage, bytes: u64) -> Result<Contents, Error> {
-        let incomplete = || self.damaged("it does not end like archived records, version 1");
+        let incomplete = || self.damaged("it has no valid record archive footer (version 1)");
         if bytes == 0 {
             return Err(incomplete());
         }
@@ -185,7 +185,7 @@ impl PartName {
             }
         };
         if footer[4..8] != self.checksum(&encoded) {
-            return Err(self.damaged("a checksum is wrong"));
+            return Err(self.damaged("checksum mismatch"));
         }
         Contents::decode(encoded).map_err(|error| self.damaged(error))
     }

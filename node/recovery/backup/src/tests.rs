@@ -355,5 +355,5 @@ async fn storage_that_changes_the_bytes_is_found_when_the_backup_is_made() {
     let storage = Storage::new(Lossy(InMemory::default()));
     let stored = store(&storage, &world.io_thread, path, &manifest).await;
     let error = stored.unwrap_err().to_string();
-    assert!(error.contains("other bytes"), "{error}");
+    assert!(error.contains("differs from the data written"), "{error}");
 }

@@ -292,7 +292,7 @@ impl<'a> PartitionWriter<'a> {
         let content = streams::iter([Ok(object.clone())]);
         self.storage.put(&name, content.boxed()).await?;
         if self.storage.read(&name, 0..bytes).await? != object {
-            let why = format!("the storage returns other bytes for {name} than it was given");
+            let why = format!("the data of {name} read back from the storage differs from the data written");
             return Err(self.stored.damaged(self.backup, why));
         }
         self.stored.objects += 1;
@@ -433,12 +433,12 @@ impl PartitionReader<'_> {
         let (content, footer) = object
             .split_last_chunk::<FOOTER_BYTES>()
             .filter(|(_, footer)| footer[8..15] == MAGIC[..7])
-            .ok_or("it does not end like a part of a partition; it may be incomplete")?;
+            .ok_or("it has no valid partition footer; it may be incomplete")?;
         if footer[15] != MAGIC[7] {
             return Err(refusal("it", u32::from(footer[15]), 1));
         }
         if footer[4..8] != checksum(name, &object[..content.len() + 4]) {
-            return Err("its checksum is wrong".to_owned());
+            return Err("checksum mismatch".to_owned());
         }
         let length = u32::from_le_bytes([footer[0], footer[1], footer[2], footer[3]]);
         let at = content.len().checked_sub(length as usize);

@@ -112,7 +112,7 @@ impl<'a> VolumeObjects<'a> {
         self.count(&object);
         let is_last = self.done.bytes == whole.bytes;
         if object.len() as u64 != length || is_last && self.done.crc32c != whole.crc32c {
-            return Err(self.damaged("its length or its checksum is wrong"));
+            return Err(self.damaged("length or checksum mismatch"));
         }
         Ok(Some(object))
     }
@@ -125,7 +125,7 @@ impl<'a> VolumeObjects<'a> {
             .put(&name, stream::iter([Ok(object.clone())]).boxed())
             .await?;
         if self.storage.read(&name, 0..length as u64).await? != object {
-            return Err(self.damaged("the storage returns other bytes than it was given"));
+            return Err(self.damaged("the data read back from the storage differs from the data written"));
         }
         self.count(&object);
         Ok(())

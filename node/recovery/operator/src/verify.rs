@@ -232,7 +232,7 @@ impl Verifier<'_> {
         found.name = format!("{}/{}", partition.topic, partition.partition);
         let is_member = |id| members.iter().any(|(member, _)| member.id == id);
         for id in partition.voters.iter().filter(|id| !is_member(**id)) {
-            let why = Other("it is no member any more".to_owned());
+            let why = Other("it is no longer a member".to_owned());
             found.not_verified.insert(format!("manager {id}"), why);
         }
         found
@@ -373,12 +373,12 @@ impl Comparison {
             match scan.await {
                 Ok(None) => continue,
                 Ok(Some(damage)) => {
-                    let damage = format!("{damage}; this manager ends: start it again");
+                    let damage = format!("{damage}; this manager is exiting: restart it");
                     self.damaged.insert(name.to_owned(), damage);
                 }
                 Err(why) => {
                     let why =
-                        format!("{why}; if it has ended, its log says whether it found damage");
+                        format!("{why}; if it has exited, check its log for corruption");
                     self.not_verified.insert(name.to_owned(), Other(why));
                 }
             };
@@ -397,7 +397,8 @@ impl Comparison {
         let mut problems = Vec::from_iter(self.difference().map(|text| format!("{name}: {text}")));
         for (manager, why) in &self.damaged {
             problems.push(format!(
-                "{name}: the copy on {manager} is damaged: {why}\n    it rebuilds the copy by itself if it can; check its disk, and verify again"
+                "{name}: the replica on {manager} is corrupt: {why}\n    it rebuilds the replica \
+                 automatically if possible; check its disk, and verify again"
             ));
         }
         for (manager, why) in &self.not_verified {
@@ -422,7 +423,8 @@ impl Comparison {
                 "stop {others} (one at a time), keep the data directory as evidence, and start with an empty one; first check that no partition has its only replica there"
             )
         } else {
-            "no majority agrees: remove nothing, and save each copy with `seaworthy backup create --node NAME`".to_owned()
+            "no majority agrees: remove nothing, and back up each replica with `seaworthy backup \
+             create --node NAME`".to_owned()
         };
         let largest = largest.join(", ");
         Some(format!("{others} DIFFERS from {largest}\n    {advice}"))

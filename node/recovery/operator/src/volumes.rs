@@ -141,7 +141,7 @@ impl Import {
         written?;
         let volume = wait_for_transfer(&self.at.remote, &self.at.name).await?;
         if volume.copy.is_none_or(|copy| copy.0 != self.at.id) {
-            return Err(local("another command has changed the volume meanwhile"));
+            return Err(local("another command changed the volume concurrently"));
         }
         Ok(volume)
     }
@@ -164,7 +164,7 @@ pub async fn wait_for_transfer(remote: &Remote, name: &str) -> Result<VolumeInfo
     loop {
         let volume = remote.call(of::<ShowVolume>(name)).await?.0.volume;
         if let Some(why) = &volume.failure {
-            let message = format!("volume {name} stays as it was: {why}");
+            let message = format!("volume {name} is unchanged: {why}");
             return Err(error::Error::new(Code::Conflict, message).into());
         }
         if volume.transfer.is_none() {

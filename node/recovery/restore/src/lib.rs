@@ -115,7 +115,9 @@ fn replay<R: RngCore>(
     }
     if new.data_key.is_some() && data_key()? != before {
         return Err(
-            "the key of the secrets was replaced after this backup, so its copy opens none: end the restore before that with --to-time, use a newer backup, or give up the values with --without-secrets"
+            "the secrets data key was rotated after this backup, so the backup's key cannot \
+             decrypt them: restore to an earlier time with --to-time, use a newer backup, or \
+             discard the values with --without-secrets"
                 .to_owned(),
         );
     }

@@ -146,7 +146,8 @@ async fn download(
         };
         let mut reader = topics.reader(stored);
         while let Some(part) = reader.next_part().await.map_err(|error| {
-            let hint = "no cluster was created: empty the data directory; then try again, name an older backup, or leave the topic out with --exclude-topic";
+            let hint = "no cluster was created: empty the data directory; then try again, specify an \
+                 older backup, or skip the topic with --exclude-topic";
             Error { message: error.to_string(), hint }
         })? {
             let write = move || {

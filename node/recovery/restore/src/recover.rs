@@ -194,7 +194,7 @@ fn restore_owner(dir: &Path, candidates: &[Candidate]) -> Result<(), String> {
                 .iter()
                 .all(|candidate| candidate.dir != dir || candidate.damage.is_some()) =>
         {
-            tracing::warn!(%error, "files of a damaged directory may have another owner now");
+            tracing::warn!(%error, "files of a corrupt directory may have another owner now");
             Ok(())
         }
         result => result,
@@ -410,7 +410,7 @@ fn best_damaged(
         let found = match salvage(&directory.dirs, directory.member, knobs) {
             Ok(found) => found,
             Err(error) => {
-                let advice = "if it has a directory damaged-*, give that one, too";
+                let advice = "if it has a directory damaged-*, pass that one, too";
                 *why = format!("{why}; {error}; {advice}");
                 continue;
             }
@@ -456,7 +456,8 @@ fn check_same_cluster<'a>(
     };
     let (first_dir, two) = (first.dir.display(), other.dir.display());
     Err(format!(
-        "{first_dir} belongs to cluster {}, and {two} to cluster {}: give only the directories of one cluster",
+        "{first_dir} belongs to cluster {}, and {two} to cluster {}: pass only the directories of \
+         one cluster",
         first.cluster, other.cluster
     ))
 }
@@ -472,7 +473,7 @@ fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
     // A log that was moved aside may be well-formed, but lack acknowledged entries. The file that
     // records this stays behind.
     let identity = read_identity_file(&dirs)?
-        .ok_or("it has no identity.json, so its log may lack acknowledged entries")?;
+        .ok_or("it has no identity.json, so its log may be missing acknowledged entries")?;
     let no_log = identity
         .lost()
         .unwrap_or("its log is missing or empty")
@@ -483,13 +484,13 @@ fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
     let (wal, recovered) = match Wal::open(&dirs.wal, wal_options(knobs)) {
         Ok(opened) => opened,
         Err(wal::Error::Damaged(damaged)) => {
-            return Err(format!("its log is damaged: {}", damaged.damage));
+            return Err(format!("its log is corrupt: {}", damaged.damage));
         }
         Err(error) => return Err(error.to_string()),
     };
     let genesis = control::startup::checked_genesis(&dirs, &recovered)?.ok_or(no_log)?;
     if identity.unusable_log == Some(genesis.incarnation) {
-        return Err("its log lacks entries that it had acknowledged".to_owned());
+        return Err("its log is missing entries that it had acknowledged".to_owned());
     }
     let group = recovered.groups.get(&CONTROL_GROUP);
     let mark = group.and_then(|group| group.snapshot).unwrap_or_default();

@@ -86,7 +86,7 @@ async fn stop_witness(context: &Context, end: rt::Instant) -> Result<(), String>
         }
     };
     if position != Position::of(site) {
-        return Err("the witness knows a newer role of this site".to_owned());
+        return Err("the witness has recorded a newer role for this site".to_owned());
     }
     if !site.is_promotion_automatic {
         return Ok(());

@@ -38,7 +38,7 @@ pub async fn run(env: Env, handle: Handle, manager: String, settings: config::Si
         };
         let failure = execute(&env, &program, &site, timeout).await.err();
         if let Some(why) = &failure {
-            tracing::warn!(program, why, "the hook of the site failed");
+            tracing::warn!(program, why, "the site hook failed");
         }
         let ended = SiteChange::HookEnded {
             state: site.state,

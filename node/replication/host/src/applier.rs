@@ -283,7 +283,7 @@ impl<M: StateMachine> Applier<M> {
         if let Some(reason) = shortage {
             self.paused_until = Some(self.clock.now().plus(SHORTAGE_PAUSE));
             if !was_paused {
-                tracing::warn!(%reason, "the state cannot be changed now; retrying");
+                tracing::warn!(%reason, "cannot apply entries to the state; retrying");
             }
         }
     }

@@ -18,13 +18,13 @@ pub fn failure_error(failure: Failure, leader: Option<Leader>) -> Error {
             )
         }
         Failure::Unconfirmed => {
-            let message = "the change was made, but a majority of the members has not confirmed it";
+            let message = "the change was made, but a quorum of members has not confirmed it";
             Error::new(Code::Timeout, message)
                 .with_unknown_outcome()
                 .leader(leader)
                 .hint("run `seaworthy cluster members`, and do not stop any member before it shows the change")
         }
-        Failure::TimedOut => Error::new(Code::Timeout, "no majority confirmed the command in time")
+        Failure::TimedOut => Error::new(Code::Timeout, "the command timed out waiting for a quorum")
             .with_unknown_outcome()
             .leader(leader)
             .hint("the command may still be executed; read before you send it again, or use a session"),

@@ -67,7 +67,7 @@ impl<M: StateMachine> Group<M> {
             let advice = "restart this node to rebuild the store from its snapshot and log";
             self.fail(host, &format!("store: {found}; {advice}"));
         } else if stops {
-            self.fail(host, &format!("its state is damaged: {found}"));
+            self.fail(host, &format!("its state is corrupt: {found}"));
         }
         stops
     }
@@ -226,7 +226,7 @@ impl<M: StateMachine> Group<M> {
             GroupResult::SnapshotUnreadable(index) => Input::SnapshotUnreadable(index),
             GroupResult::SnapshotVerified(index, found) => {
                 if let Some(Err(fault)) = &found {
-                    tracing::warn!(%fault, "a snapshot is damaged and was removed");
+                    tracing::warn!(%fault, "a snapshot is corrupt and was removed");
                 }
                 let is_damaged = found.map(|found| found.is_err());
                 Input::SnapshotVerified { index, is_damaged }

@@ -219,7 +219,8 @@ pub enum Invalid {
         last: u64,
     },
     #[error(
-        "the leader has another entry {0} than this node has committed: a disk has lost writes, or was restored from an old copy"
+        "the leader's entry {0} conflicts with the one this node has committed: a disk has lost \
+         writes, or was restored from an old copy"
     )]
     Diverged(u64),
 }

@@ -228,7 +228,7 @@ impl Store {
         })?;
         let (path, starts) = found.ok_or_else(|| Error::unusable("there is no complete one"))?;
         if starts >= UNVERIFIED_STARTS_MAX {
-            let why = format!("the last {starts} starts ended before its records were verified");
+            let why = format!("the last {starts} starts exited before its records were verified");
             return Err(Error::unusable(why));
         }
         // If the disk is full, fjall first removes what an unfinished merge has left.

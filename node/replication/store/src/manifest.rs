@@ -64,7 +64,7 @@ fn check_keyspace(dir: &Path) -> Result<(), Error> {
     let current = read(CURRENT)?;
     let parts = current.split_first_chunk::<8>();
     let parts = parts.and_then(|(number, rest)| Some((number, rest.split_first_chunk::<16>()?)));
-    let damaged = |name: &str| Error::unusable(format!("{} is damaged", dir.join(name).display()));
+    let damaged = |name: &str| Error::unusable(format!("{} is corrupt", dir.join(name).display()));
     let Some((number, (checksum, [0]))) = parts else {
         return Err(damaged(CURRENT));
     };

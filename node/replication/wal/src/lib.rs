@@ -207,7 +207,7 @@ impl fmt::Display for RecoveryStatus {
                 out,
                 "torn tail: batch {batch} has {sectors_seen} of {of} sectors; it was never acknowledged"
             ),
-            RecoveryStatus::Damaged(damage) => write!(out, "damaged: {damage}"),
+            RecoveryStatus::Damaged(damage) => write!(out, "corrupt: {damage}"),
         }
     }
 }
@@ -246,11 +246,12 @@ impl DamagedLog {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Synced data is missing or changed. Call [`quarantine`] and rejoin under a new incarnation.
-    #[error("the log is damaged: {}", .0.damage)]
+    #[error("the log is corrupt: {}", .0.damage)]
     Damaged(Box<DamagedLog>),
     /// A newer version of Seaworthy wrote the log: use that version. Nothing was changed.
     #[error(
-        "{file} has format version {version}, but this program reads only up to {}: run the newer version",
+        "{file} has format version {version}, but this binary reads only up to {}: run the newer \
+         version",
         sector::VERSION
     )]
     NewerVersion { file: String, version: u8 },

@@ -141,7 +141,7 @@ const ENTRY_MIN: usize = 4;
 /// Why bytes could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    #[error("the bytes end inside a record")]
+    #[error("a record is truncated")]
     Short,
     #[error("a record's checksum does not match")]
     Checksum,

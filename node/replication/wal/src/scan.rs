@@ -98,7 +98,7 @@ pub(super) fn scan(
     };
     let mut scanner = Scanner::new(claim, visit);
     if !matches!(found, AnchorFile::Claim(_)) {
-        scanner.damage(Position::default(), "the anchor file is missing or damaged");
+        scanner.damage(Position::default(), "the anchor file is missing or corrupt");
     }
     let mut bytes = Vec::new();
     // Files before the first segment were trimmed. A crash may have prevented their removal.
@@ -268,7 +268,7 @@ impl<'a> Scanner<'a> {
         let expected = self.claim.newest_bytes;
         if segment == self.claim.newest_segment && bytes < expected {
             let sector = bytes / SECTOR as u64;
-            let detail = format!("the file was cut short: it has {bytes} of {expected} bytes");
+            let detail = format!("the file is truncated: it has {bytes} of {expected} bytes");
             self.damage(Position { segment, sector }, &detail);
         }
     }

@@ -128,7 +128,7 @@ impl Agent {
             } else {
                 let dir = dir.display();
                 host.say(&format!(
-                    "{name} has left the cluster. Its volumes stay in {dir}."
+                    "{name} has left the cluster. Its volumes remain in {dir}."
                 ));
             }
             Ok(())
@@ -355,7 +355,8 @@ impl Agent {
                 }
                 _ if self.env.clock.now() >= deadline => {
                     result?;
-                    let hint = "the cluster continues it; see `seaworthy node ls` on a manager";
+                    let hint = "the removal continues in the background; see `seaworthy node ls` on a \
+                         manager";
                     return Err(Error::local("the removal is not complete yet", hint));
                 }
                 _ => {}

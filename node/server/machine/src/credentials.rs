@@ -65,7 +65,8 @@ pub(super) async fn check_same_cluster(
     }
     let message = "this machine has joined another cluster";
     let hint = format!(
-        "`seaworthy join` alone starts it as it is; to begin anew, stop it and move {} away",
+        "run `seaworthy join` without arguments to restart it; to start over, stop it and move {} \
+         away",
         record.dir.display()
     );
     Err(Error::usage(message, hint))

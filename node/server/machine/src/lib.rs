@@ -204,7 +204,7 @@ impl<'a> Setup<'a> {
         }
         self.host.start(TokenRole::Worker, &record)?;
         self.host
-            .say(&format!("{} has started again.", record.name));
+            .say(&format!("{} has restarted.", record.name));
         self.host
             .say("To add a machine, run on a manager: seaworthy cluster invite");
         Ok(record)
@@ -301,7 +301,7 @@ impl<'a> Setup<'a> {
         self.wait("the removal of its predecessor", removed).await?;
         if record.is_manager {
             let added = || membership::add_learner(&record, &remote);
-            record.is_manager = self.wait("a place among the managers", added).await?;
+            record.is_manager = self.wait("admission as a manager", added).await?;
         }
         if let Some(absent) = members.iter().find(|member| member.incarnation.0 == 0)
             && !record.is_manager
@@ -322,10 +322,10 @@ impl<'a> Setup<'a> {
             let admin = self.admin(&record).await?;
             remote = self.connect(vec![manager.clone()], &admin);
             let own = self.connect(vec![record.http()], &admin);
-            let what = format!("the manager, which the others call at {}", record.peer());
+            let what = format!("the manager, which other nodes reach at {}", record.peer());
             self.wait(&what, || requires_auth(&own)).await?;
             let promoted = || membership::promote(&remote);
-            let status = self.wait("the votes of the managers", promoted).await?;
+            let status = self.wait("the managers to become voters", promoted).await?;
             self.host.say(&status);
         }
         credentials::offer_worker_token(&mut record, &invitation.worker)?;
@@ -342,7 +342,7 @@ impl<'a> Setup<'a> {
             // A founder creates no cluster while the managers of its former one call it.
             if record.managers.is_empty() && !dir.join(credentials_file::NAME).exists() {
                 let message = format!(
-                    "it has created no cluster yet. If this address belongs to a manager of a \
+                    "it has not created a cluster yet. If this address belongs to a manager of a \
                      running cluster, stop Seaworthy here, move {} away, and {INVITE_HINT}",
                     record.dir.display()
                 );
@@ -389,7 +389,8 @@ impl<'a> Setup<'a> {
         if !record.is_manager {
             self.host.say(&format!("{name} is ready: it runs tasks."));
             self.host.say(if is_candidate {
-                "It becomes a manager when the cluster lacks one, as after `seaworthy node rm`."
+                "It becomes a manager when the cluster needs one, for example after `seaworthy \
+                 node rm`."
             } else {
                 "It becomes a manager only with `seaworthy node promote`."
             });
@@ -405,9 +406,9 @@ impl<'a> Setup<'a> {
                 .say("  Commands   as this user: seaworthy node ls");
         } else {
             self.host
-                .say("  Commands   need a key: see `seaworthy api-key admin --help`");
+                .say("  Commands   need an API key: see `seaworthy api-key admin --help`");
         }
-        self.host.say(&format!("  Web page   https://{http}/"));
+        self.host.say(&format!("  Web UI     https://{http}/"));
         self.host.say(&format!(
             "  Kafka      {}\n  etcd       {}",
             record.kafka(),
@@ -438,8 +439,8 @@ impl<'a> Setup<'a> {
                 clock.now().since(began),
             );
             if waited >= STEP_TIMEOUT {
-                let hint = "check firewalls, and the log (above, or journalctl -u 'seaworthy-*'); \
-                            the same command continues";
+                let hint = "check firewalls, and the log (above, or journalctl -u 'seaworthy-*'); rerun \
+                     the command to resume";
                 return Err(Error::local(format!("timeout while {line}"), hint));
             }
             if waited >= STEP_SILENCE && !std::mem::replace(&mut is_reported, true) {
@@ -455,7 +456,7 @@ impl<'a> Setup<'a> {
             silence_max: REQUEST_TIMEOUT / 3,
             api_key: Some(login.key.clone()),
             authority: login.authority,
-            no_response_hint: Some("does that manager run, and do firewalls let this machine in?"),
+            no_response_hint: Some("check that this manager is running, and that no firewall blocks this machine"),
             ..client::Options::default()
         };
         Remote::new(&self.env, &self.tasks, endpoints, options)
@@ -466,8 +467,8 @@ impl<'a> Setup<'a> {
 fn refused(error: Error) -> Error {
     match error {
         Error::Remote(error) if matches!(error.code.http_status(), 401 | 403) => Error::local(
-            format!("the invitation is refused: {}", error.message),
-            "`seaworthy cluster invite` on a manager prints a new one",
+            format!("the invitation was rejected: {}", error.message),
+            "run `seaworthy cluster invite` on a manager to get a new one",
         ),
         other => other,
     }
@@ -541,7 +542,7 @@ async fn runs_containers(record: &Record, remote: &Remote) -> Result<bool, Error
     let call = Call::<ShowNode>::new().with(&NODE, record.name.as_str());
     let answer = match remote.call(call).await {
         Err(Error::Remote(error)) if error.code == Code::NotFound => {
-            let message = "a removed machine needs an invitation from after its removal";
+            let message = "a removed machine needs an invitation created after its removal";
             return Err(Error::local(message, ""));
         }
         found => found?.0,

@@ -40,7 +40,7 @@ pub(super) async fn add_learner(record: &Record, remote: &Remote) -> Result<bool
         let call = Call::<AddMember>::new().body(&MemberRequest { name, peer, http });
         match remote.send(call).await {
             Err(error) if error.code == Code::Forbidden && !error.retryable => {
-                let hint = "`seaworthy cluster invite` on a manager prints a new invitation";
+                let hint = "run `seaworthy cluster invite` on a manager to get a new invitation";
                 return Err(Error::usage(error.message, hint));
             }
             sent => sent?,
@@ -101,5 +101,5 @@ pub(super) async fn promote(remote: &Remote) -> Result<String, Error> {
         let call = Call::<PromoteMember>::new().with(&MEMBER, learner.id);
         remote.send(call).await?;
     }
-    Ok("Three managers vote: the cluster goes on if one of them fails.".to_owned())
+    Ok("Three managers are voters: the cluster tolerates the failure of one.".to_owned())
 }

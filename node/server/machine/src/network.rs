@@ -19,7 +19,7 @@ pub(super) fn choose_address(
             let message = format!("other machines cannot reach this one at {given}");
             Err(Error::usage(
                 message,
-                format!("leave out --address to use {own}"),
+                format!("omit --address to use {own}"),
             ))
         }
         (given, own) => given.or(own).ok_or_else(unknown_address),
@@ -27,8 +27,8 @@ pub(super) fn choose_address(
 }
 
 pub(super) fn unknown_address() -> Error {
-    let message = "cannot tell at which address other machines reach this one";
-    Error::usage(message, "choose one of `ip address` with --address")
+    let message = "cannot determine this machine's advertised address";
+    Error::usage(message, "pass --address with one of the addresses from `ip address`")
 }
 
 /// Why the nodes cannot listen on their ports, each with the remedy.
@@ -43,11 +43,11 @@ pub(super) async fn unusable_ports(env: &Env, record: &Record) -> Vec<String> {
             Ok(_) => {}
             Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
                 return vec![format!(
-                    "{error}: choose one of `ip address` with --address"
+                    "{error}: pass --address with one of the addresses from `ip address`"
                 )];
             }
             Err(error) => findings.push(format!(
-                "{error}: stop the program that has the port, or use others, such as \
+                "{error}: stop the process that is using the port, or choose other ports, such as \
                  --port-base 18000"
             )),
         }

@@ -49,7 +49,7 @@ impl Setup<'_> {
             return Ok(());
         }
         let message = format!(
-            "this machine lacks prerequisites:\n  - {}",
+            "this machine is missing prerequisites:\n  - {}",
             findings.join("\n  - ")
         );
         Err(Error::local(message, hint))

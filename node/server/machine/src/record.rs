@@ -176,7 +176,7 @@ impl Record {
         Err(Error::usage(
             format!("this machine was set up with `{verb} {flags}`"),
             format!(
-                "`seaworthy {verb}` starts it again; to begin anew, stop it and move {} away",
+                "`seaworthy {verb}` restarts it; to start over, stop it and move {} away",
                 self.dir.display()
             ),
         ))
@@ -352,9 +352,9 @@ fn checked_name(name: String) -> Result<String, Error> {
     if is_valid && name.starts_with(is_plain) && name.len() <= NAME_LEN_MAX {
         return Ok(name);
     }
-    let hint = format!("set --name to at most {NAME_LEN_MAX} small letters, digits and '-'");
+    let hint = format!("set --name to at most {NAME_LEN_MAX} lowercase letters, digits and '-'");
     Err(Error::usage(
-        format!("\"{name}\" is no name for a machine"),
+        format!("\"{name}\" is not a valid machine name"),
         hint,
     ))
 }

@@ -62,8 +62,8 @@ impl Setup<'_> {
                 return Err(Error::usage(
                     format!("the cluster has a machine {name} at {address}, which is down"),
                     format!(
-                        "if its disk is lost for good, replace it with --name {name}; otherwise \
-                         choose another --name"
+                        "if its disk is permanently lost, replace it with --name {name}; \
+                         otherwise choose another --name"
                     ),
                 ));
             }

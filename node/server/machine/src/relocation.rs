@@ -79,7 +79,7 @@ impl Setup<'_> {
                 let message = format!("this machine does not have the address {new}");
                 return Err(Error::usage(
                     message,
-                    "choose one of `ip address` with --address",
+                    "pass --address with one of the addresses from `ip address`",
                 ));
             }
             record.follows_routes &= given.is_none();
@@ -155,7 +155,7 @@ fn move_managers(record: &mut Record, moved: &[(String, IpAddr)]) -> Result<(), 
     }
     let mut names = vec![record.name.as_str()];
     names.extend(record.other_managers().map(|other| other.name.as_str()));
-    let message = "--moved names neither this machine nor one of its managers";
+    let message = "--moved lists neither this machine nor any of its managers";
     Err(Error::usage(message, format!("use {}", names.join(", "))))
 }
 

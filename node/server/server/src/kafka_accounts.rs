@@ -70,5 +70,5 @@ impl kafka::access::Accounts for ClusterAccounts {
 }
 
 fn unconfirmed(error: base::error::Error) -> String {
-    format!("this manager may not know the newest API keys: {error}")
+    format!("this manager may not have the newest API keys: {error}")
 }

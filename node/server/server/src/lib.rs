@@ -95,7 +95,7 @@ impl Running {
     /// Waits until the node has ended.
     pub async fn ended(self) -> Ended {
         let lost = Ended {
-            reason: "the replica ended unexpectedly".to_owned(),
+            reason: "the replica stopped unexpectedly".to_owned(),
             poisoned: true,
         };
         self.ended.await.unwrap_or(lost)
@@ -105,7 +105,7 @@ impl Running {
 /// Starts a node: opens its listeners, then its data, then takes part in the cluster. The listeners
 /// respond from the start (`/health` shows what the node waits for). Returns when they are open.
 pub async fn start(env: Env, config: Config, knobs: Knobs) -> Result<Running, StartError> {
-    let refuse = |_: &str| Err("this program has no remote storage".to_owned());
+    let refuse = |_: &str| Err("this binary does not support remote storage".to_owned());
     start_with_remote(env, config, knobs, refuse).await
 }
 

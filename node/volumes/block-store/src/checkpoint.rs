@@ -128,7 +128,7 @@ pub(crate) fn read_snapshot(file: &Path) -> Result<(snapshot::Meta, State), snap
     let state = state.filter(|state| (state.index, state.term) == (meta.index.0, meta.term.0));
     let state = state.ok_or_else(|| snapshot::Error::Invalid {
         path: file.to_owned(),
-        why: "it has no header of a volume".to_owned(),
+        why: "it has no volume header".to_owned(),
     })?;
     Ok((meta, state))
 }

@@ -204,7 +204,7 @@ impl Extents {
         }
         page.sums = data.chunks(BLOCK_BYTES).map(checksum).collect();
         if checksum(&page.to_block()) == extent.digest {
-            tracing::warn!(extent = number, "corrupt checksums were computed again");
+            tracing::warn!(extent = number, "recomputed corrupt checksums");
             if self.make_room().is_ok() {
                 self.put(page.clone());
             }

@@ -49,7 +49,7 @@ pub(crate) fn serve(device: Device, path: &Path) -> io::Result<Server> {
         .name("fuse".to_owned())
         .spawn(move || {
             let result = session.run();
-            tracing::debug!(?result, "the FUSE session has ended");
+            tracing::debug!(?result, "the FUSE session has closed");
             drop(alive);
         })?;
     Ok(Server { has_flushed, ended })

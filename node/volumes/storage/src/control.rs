@@ -59,7 +59,7 @@ pub(crate) async fn call<T: DeserializeOwned>(
 
 pub(crate) async fn serve(context: Arc<Context>, mut stream: Stream) {
     if let Err(error) = handle(&context, &mut stream).await {
-        tracing::debug!(%error, "a connection of the worker has ended");
+        tracing::debug!(%error, "a connection from the worker closed");
     }
 }
 

@@ -83,7 +83,7 @@ pub(crate) async fn serve(context: Arc<Context>, stream: Stream) {
         result = propose_writes(&context, queued_writes, started.clone()) => result,
         result = receive(&context, reader, writes, started) => result,
     };
-    tracing::debug!(?result, "the connection of a device has ended");
+    tracing::debug!(?result, "a device connection closed");
 }
 
 /// Answers a read for the device of another machine.
@@ -124,7 +124,7 @@ async fn receive(
                     Reply::from_read(read_any(&context, group, read).await)
                 })
             }
-            None => retry(id, "the storage process does not know this operation"),
+            None => retry(id, "the storage process does not support this operation"),
         };
         started.send(response).await.map_err(closed)?;
     }
@@ -143,7 +143,7 @@ async fn propose_writes(
             clock.sleep(delay).await;
         }
         let response = if context.devices.is_held(group) {
-            retry(id, "a copy of the volume begins")
+            retry(id, "starting a volume copy")
         } else {
             propose(context, id, group, command)
         };

@@ -80,7 +80,7 @@ pub async fn run(
     let opened = files_thread.run(move || directory::open(&dir, name, unused, &limits));
     let opened = opened.await.map_err(|closed| closed.to_string())??;
     let (identity, address) = (opened.identity, setup.peers.local_address());
-    tracing::info!(node = %identity.id, %address, "the storage process starts");
+    tracing::info!(node = %identity.id, %address, "the storage process is starting");
 
     let tasks = env.tasks();
     let access = PeerAccess::new(&env, identity.clone());

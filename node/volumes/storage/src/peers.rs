@@ -221,7 +221,7 @@ pub(crate) fn on_request(
         Ok(MONITOR) => Box::pin(monitor::on_peer_request(context, from, group, request)),
         _ => refuse(
             Code::InvalidArgument,
-            "this version does not know the request",
+            "this version does not support the request",
         ),
     }
 }

@@ -134,9 +134,9 @@ impl Resync<'_> {
                 passed
             };
             if let Err(error) = result {
-                tracing::debug!(%group, %source, %error, "a pass of a resync has failed");
+                tracing::debug!(%group, %source, %error, "a resync pass failed");
                 if error.code == Code::ReadOnly && !std::mem::replace(&mut has_warned, true) {
-                    tracing::warn!(%group, %error, "a resync waits for disk space");
+                    tracing::warn!(%group, %error, "a resync is waiting for disk space");
                 }
                 clock.sleep(PAUSE).await;
             }
@@ -146,7 +146,7 @@ impl Resync<'_> {
     async fn pass(&self, source: NodeId, index: Index, must_verify: bool) -> Result<(), Error> {
         let (context, replica, misses) = (self.context, self.replica, self.misses);
         let group = replica.group;
-        tracing::debug!(%group, %source, %index, misses, "a pass of a resync begins");
+        tracing::debug!(%group, %source, %index, misses, "starting a resync pass");
         let (mut pass, mut response) = (Pass::new(must_verify), None::<Response>);
         loop {
             // The log accepts entries only above this.

@@ -24,7 +24,7 @@ pub(crate) async fn run(context: Arc<Context>, replica: Arc<Replica>) {
             match with_machine(&context, &replica, Machine::scrub).await {
                 Ok(Some(bytes)) => clock.sleep(scrub_time(&context, bytes)).await,
                 result => {
-                    tracing::debug!(%group, ?result, "a round of the scrub has ended");
+                    tracing::debug!(%group, ?result, "scrub round finished");
                     break;
                 }
             }
@@ -42,7 +42,7 @@ pub(crate) async fn repair(context: Arc<Context>, replica: Arc<Replica>) {
         let result = repair_all(&context, &replica).await;
         let after = status.borrow().clone();
         let (repaired, corrupt) = (after.repaired_blocks - before, after.corrupt_blocks);
-        tracing::debug!(%group, ?result, repaired, corrupt, "a round of repairs has ended");
+        tracing::debug!(%group, ?result, repaired, corrupt, "repair round finished");
         if repaired > 0 {
             tracing::warn!(%group, repaired, "replaced corrupt blocks from another replica");
         }
@@ -86,7 +86,7 @@ pub(crate) async fn repair_extent(
     for source in context.sources(replica.group).repeat(2) {
         let Some(request) = &needed else { break };
         let result = repair_from(context, replica, source, request).await;
-        tracing::debug!(group = %replica.group, extent, %source, ?result, "asked for a repair");
+        tracing::debug!(group = %replica.group, extent, %source, ?result, "requested a repair");
         if result.unwrap_or(false) {
             needed = with_machine(context, replica, check).await?;
         }

@@ -166,7 +166,7 @@ fn open(dir: &Path, oracle: &Mutex<Oracle>) -> Result<Store, String> {
             return Ok(store);
         }
         Err(Error::Unusable { why })
-            if oracle.lock().unwrap().flushed == 0 || why.contains("starts ended") =>
+            if oracle.lock().unwrap().flushed == 0 || why.contains("starts exited") =>
         {
             Store::create(dir, &knobs()).map_err(|error| error.to_string())?
         }

@@ -282,7 +282,7 @@ fn welcome_text(
             members.len()
         ),
     };
-    text += &format!("Open the web page: http://{}/\n\n", members[0].http);
+    text += &format!("Open the web UI: http://{}/\n\n", members[0].http);
     for member in members {
         text += &format!("  {}   http://{}\n", member.name, member.http);
     }

@@ -46,7 +46,7 @@ pub(crate) async fn run(
     }
     let recovery = fetch_time + env.clock.now().since(began);
     let volumes = Vec::from_iter(node.handle.cluster().fleet.view.volumes.keys().cloned());
-    node.handle.stop("the drill has ended").await;
+    node.handle.stop("the drill has finished").await;
     node.ended().await;
 
     let (manifest, now_ms) = (&backup.manifest, env.clock.wall_ms());
@@ -62,7 +62,7 @@ pub(crate) async fn run(
             "recovery time (RTO)",
             format!("{:.1} s", recovery.as_secs_f64()),
         ),
-        ("loss if it happened now (RPO)", loss.describe()),
+        ("data loss if disaster struck now (RPO)", loss.describe()),
         ("keys", created.keys.to_string()),
         ("secrets", created.secrets.0.to_string()),
         ("topics", topics::names(&partitions).len().to_string()),
@@ -108,7 +108,7 @@ pub(crate) async fn check(
             Err(error) if error.retryable && node.clock().now() < deadline => {
                 node.clock().sleep(Duration::from_millis(50)).await;
             }
-            Err(error) => return Err(format!("it accepts no write: {error}")),
+            Err(error) => return Err(format!("it does not accept writes: {error}")),
         }
     }
     let all = Get {
@@ -135,6 +135,6 @@ pub(crate) async fn check(
     if key.is_some_and(|key| key.bytes() == expected.bytes()) {
         Ok(())
     } else {
-        Err("it cannot open its secrets".to_owned())
+        Err("it cannot decrypt its secrets".to_owned())
     }
 }

@@ -15,7 +15,7 @@ pub(crate) const PROFILER: Profiler = Profiler { begin_cpu, heap };
 
 fn begin_cpu() -> Result<EndProfile, String> {
     let builder = ProfilerGuardBuilder::default().frequency(FREQUENCY);
-    let failed = |error| format!("cannot sample the processor: {error}");
+    let failed = |error| format!("cannot collect a CPU profile: {error}");
     let guard = builder.blocklist(&UNSAMPLED).build().map_err(failed)?;
     Ok(Box::new(move || {
         let report = guard.report().build().map_err(failed)?;
@@ -27,10 +27,11 @@ fn heap() -> Profile {
     let rate = std::env::var(PPROF_SAMPLE_RATE_ENV).unwrap_or_default();
     if rate.parse().unwrap_or(0) == 0_u64 {
         return Err(format!(
-            "this manager does not sample its heap: start it with {PPROF_SAMPLE_RATE_ENV}={DEFAULT_PPROF_SAMPLE_RATE}"
+            "heap profiling is disabled on this manager: start it with \
+             {PPROF_SAMPLE_RATE_ENV}={DEFAULT_PPROF_SAMPLE_RATE}"
         ));
     }
-    pprof_alloc::generate_pprof().map_err(|error| format!("cannot read the heap: {error}"))
+    pprof_alloc::generate_pprof().map_err(|error| format!("cannot collect a heap profile: {error}"))
 }
 
 /// The message `Profile` of pprof's `profile.proto`, with one location for each function. The

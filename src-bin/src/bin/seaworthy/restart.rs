@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 /// `hint` in the error.
 pub(crate) fn run_installed_program(args: impl Iterator<Item = String>, hint: &str) -> Error {
     let failed =
-        |error: io::Error| Error::local(format!("the program cannot start again: {error}"), hint);
+        |error: io::Error| Error::local(format!("cannot re-execute the binary: {error}"), hint);
     let running = match std::env::current_exe() {
         Ok(running) => running,
         Err(error) => return failed(error),

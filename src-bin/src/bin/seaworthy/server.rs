@@ -48,8 +48,8 @@ pub(crate) async fn run(mut config: Config) -> Result<Exit, Error> {
             open_files,
             configured = config.limits.connections_max,
             in_force = most,
-            "limits.connections_max is lowered: the limit of open files is too low; raise the hard limit (LimitNOFILE in a \
-             systemd unit, ulimit -Hn in a shell)"
+            "limits.connections_max was lowered: the open file limit is too low; raise the hard \
+             limit (LimitNOFILE in a systemd unit, ulimit -Hn in a shell)"
         );
         config.limits.connections_max = most;
     }

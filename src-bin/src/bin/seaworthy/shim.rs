@@ -225,7 +225,7 @@ fn receive_terminal(console: &UnixListener) -> io::Result<OwnedFd> {
         RecvAncillaryMessage::ScmRights(mut files) => files.next(),
         _ => None,
     });
-    terminal.ok_or_else(|| io::Error::other("the runtime has sent no terminal"))
+    terminal.ok_or_else(|| io::Error::other("the container runtime did not send a terminal"))
 }
 
 fn copy_input(mut terminal: File) -> io::Result<()> {

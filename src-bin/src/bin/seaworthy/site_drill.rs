@@ -65,7 +65,7 @@ pub(crate) async fn run(drill: CopyDrill) -> Result<Exit, Error> {
         let ran = run_check(&env, &node, program, drill.check_timeout, home.path());
         result.checks.push(Check::new(program, ran.await));
     }
-    node.handle.stop("the drill has ended").await;
+    node.handle.stop("the drill has finished").await;
     node.ended().await;
     let removed = home.close().map_err(|error| error.to_string());
     result.checks.push(Check::new("copy removed", removed));
@@ -115,7 +115,7 @@ async fn open_secrets(node: &Handle, cluster: &ClusterState) -> Result<(), Strin
     for name in cluster.fleet.secrets.keys() {
         let opened = node.open_secret(cluster, name).await;
         let opened = opened.map_err(|error| format!("secret {name}: {error}"))?;
-        opened.ok_or_else(|| format!("secret {name} cannot be opened"))?;
+        opened.ok_or_else(|| format!("secret {name} cannot be decrypted"))?;
     }
     Ok(())
 }

@@ -255,7 +255,7 @@ pub(crate) async fn run_proxy(arguments: &[String]) -> std::io::Result<()> {
 fn forced_stop() -> Error {
     Error::local(
         "a second signal stopped the worker before it had shut down",
-        "its tasks keep running; the worker takes them over at the next start",
+        "its tasks keep running; the worker adopts them at the next start",
     )
 }
 

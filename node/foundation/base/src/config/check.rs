@@ -130,7 +130,7 @@ impl Config {
         if self.listen.kafka.is_none() {
             found.push(Finding::error(
                 "cluster.zone",
-                "it is for the replicas of topics, and this manager has none",
+                "this setting applies to topic replicas, but Kafka is not enabled on this manager",
                 "set listen.kafka, or remove it",
             ));
         }
@@ -185,7 +185,7 @@ impl Config {
         ClientListener {
             key: "listen.etcd",
             advertise_key: "listen.advertise_etcd",
-            clients: "clients of etcd",
+            clients: "etcd clients",
             example_port: 2379,
             address: &listen.etcd,
             advertised: &listen.advertise_etcd,
@@ -377,7 +377,7 @@ impl Config {
         if (1..32 << 20).contains(&limits.memory_bytes) {
             found.push(Finding::warning(
                 "limits.memory_bytes",
-                format!("{} bytes serve few clients at a time", limits.memory_bytes),
+                format!("{} bytes are enough for only a few concurrent clients", limits.memory_bytes),
                 "use 32 MiB or more, or remove it to use a quarter of the memory",
             ));
         }
@@ -402,7 +402,7 @@ impl Config {
             ),
         ] {
             if is_set && self.listen.kafka.is_none() {
-                let message = "it is for topics, and this manager has none";
+                let message = "this setting applies to topics, but Kafka is not enabled on this manager";
                 found.push(Finding::error(
                     key,
                     message,
@@ -413,8 +413,8 @@ impl Config {
         if self.storage.stream_bytes_max == Some(0) {
             found.push(Finding::error(
                 "storage.stream_bytes_max",
-                "zero would refuse every record",
-                "remove it to have no quota",
+                "zero would reject every record",
+                "remove it to disable the quota",
             ));
         }
         for (key, value, least) in [
@@ -430,7 +430,7 @@ impl Config {
         if self.storage.snapshot_entries == Some(0) {
             found.push(Finding::error(
                 "storage.snapshot_entries",
-                "zero would take snapshots without a pause",
+                "zero would take snapshots continuously",
                 "remove it to use the default (10000)",
             ));
         }
@@ -441,7 +441,7 @@ impl Config {
         {
             found.push(Finding::warning(
                 "storage.disk_low_bytes",
-                "this may be too little space to write the snapshot that lets the log shrink",
+                "this may be too little space to write the snapshot that log compaction needs",
                 "use at least 64 MiB (67108864)",
             ));
         }
@@ -477,7 +477,8 @@ impl Config {
         } else if ms > DOWN_AFTER_MS_MAX {
             found.push(Finding::error(
                 "workers.down_after_ms",
-                format!("{ms} ms is more than an hour: only then would the tasks of a lost worker be replaced"),
+                format!("{ms} ms is more than an hour: the tasks of a failed worker would not be \
+                     rescheduled until then"),
                 "remove it to use the default (30000)",
             ));
         }
@@ -520,7 +521,7 @@ impl ClientListener<'_> {
         if self.others.contains(&address.as_str()) && port(address) != Some(0) {
             found.push(Finding::error(
                 self.key,
-                format!("another listener has the address {address}, too"),
+                format!("another listener already uses {address}"),
                 format!("use a different port for {clients}, for example {port_hint}"),
             ));
         }

@@ -30,7 +30,7 @@ impl ClientTls {
         if self.cert_file.is_some() != self.key_file.is_some() {
             found.push(Finding::error(
                 "client_tls.key_file",
-                "a certificate and its private key belong together",
+                "a certificate and its private key must be set together",
                 "set both client_tls.cert_file and client_tls.key_file, or neither",
             ));
         }

@@ -48,7 +48,7 @@ impl Listen {
     pub(super) fn check_kafka_listeners(&self, found: &mut Vec<Finding>) {
         let listeners = self.named_kafka_listeners();
         if !listeners.is_empty() && self.kafka.is_none() {
-            let message = "they come in addition to listen.kafka, which is not set";
+            let message = "named listeners require listen.kafka, which is not set";
             found.push(Finding::error(KEY, message, "set listen.kafka, too"));
         }
         if listeners.len() > LISTENERS_MAX {
@@ -66,7 +66,7 @@ impl Listen {
                 found.push(Finding::error(KEY, message, "rename one of them"));
             }
             if !addresses.insert(address) && port(address) != Some(0) {
-                let message = format!("another listener has the address {address}, too");
+                let message = format!("another listener already uses {address}");
                 found.push(Finding::error(KEY, message, "use a different port"));
             }
         }

@@ -10,14 +10,14 @@ impl Limits {
         if self.requests_waiting_max > 0 && self.requests_max == 0 && self.requests_per_s == 0 {
             found.push(Finding::error(
                 "limits.requests_waiting_max",
-                "no request waits, because there is no limit",
+                "this setting has no effect without a request limit",
                 "set limits.requests_max or limits.requests_per_s",
             ));
         }
         if self.requests_burst > 0 && self.requests_per_s == 0 {
             found.push(Finding::error(
                 "limits.requests_burst",
-                "a burst needs a rate",
+                "a burst limit requires a rate limit",
                 "set limits.requests_per_s",
             ));
         }

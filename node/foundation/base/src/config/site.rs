@@ -12,7 +12,8 @@ impl Site {
             found.push(Finding::error(
                 "site.hook",
                 "the hook is not an absolute path",
-                "name a program without arguments, for example \"/etc/seaworthy/site-hook\"",
+                "use the path of an executable, without arguments, for example \
+                 \"/etc/seaworthy/site-hook\"",
             ));
         }
         if (self.hook_timeout_ms).is_some_and(|ms| !HOOK_TIMEOUT_MS.contains(&ms)) {

@@ -29,7 +29,7 @@ pub enum Error {
     #[error("the store cannot be read at the moment: {why}")]
     Shortage { why: String },
     /// The store returned something that the state machine never wrote.
-    #[error("the state is damaged: {why}")]
+    #[error("the state is corrupt: {why}")]
     Corrupt {
         /// Which record, and what is wrong with it.
         why: String,

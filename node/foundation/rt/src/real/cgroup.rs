@@ -396,7 +396,7 @@ fn move_to_leaf(own: &Path, is_root: bool) -> Result<(), String> {
     let this = std::process::id().to_string();
     if !is_root && listed.lines().any(|pid| pid != this) {
         return Err(format!(
-            "{}: other programs are in the worker's cgroup",
+            "{}: other processes are in the worker's cgroup",
             own.display()
         ));
     }

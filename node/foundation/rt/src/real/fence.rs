@@ -29,7 +29,7 @@ impl TaskFence {
     pub fn new() -> io::Result<Self> {
         let groups = Groups::find().map_err(io::Error::other)?;
         if !groups.can_freeze() {
-            return Err(io::Error::other("the cgroups have no freezer"));
+            return Err(io::Error::other("the cgroup freezer is not available"));
         }
         let held = BTreeMap::new();
         Ok(TaskFence { groups, held })

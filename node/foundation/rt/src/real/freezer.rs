@@ -153,7 +153,7 @@ impl Frozen for Freeze {
         }
         self.check_deadline()?;
         if !has_held {
-            return Err(io::Error::other("another program resumed a frozen task"));
+            return Err(io::Error::other("another process resumed a frozen task"));
         }
         Ok(())
     }

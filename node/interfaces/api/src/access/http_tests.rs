@@ -106,7 +106,7 @@ async fn check_every_operation_in(
             continue;
         }
         let names =
-            |role: rights::Role| text.contains(&format!("the right `{}", Grant::Role(role)));
+            |role: rights::Role| text.contains(&format!("the permission `{}", Grant::Role(role)));
         // A transaction first needs to read the keys that it compares.
         let lacks_read = route.id == Id::Transact && has.is_none() && names(rights::Role::Read);
         let lacks_role = status == 403 && (role.is_some_and(names) || lacks_read);
@@ -120,7 +120,7 @@ async fn check_every_operation_in(
             let reason = if needs_the_key {
                 "would outlast it"
             } else {
-                "the right `"
+                "the permission `"
             };
             assert!(text.contains(reason), "{method} {target}: {text}");
             assert!(before == state(), "{method} {target} changed something");
@@ -187,7 +187,7 @@ async fn roles_for_some_objects_permit_only_operations_on_these() {
             let sending = world.request_with_headers(method, &target, &headers, body.as_bytes());
             let (status, text) = sending.await;
             let of_kind = Grant::Scoped(role, kind, String::new());
-            let lacks = |grant: &str| text.contains(&format!("the right `{grant}"));
+            let lacks = |grant: &str| text.contains(&format!("the permission `{grant}"));
             let is_refused =
                 lacks(&of_kind.to_string()) || lacks(&format!("{}`", Grant::Role(role)));
             assert_eq!(
@@ -299,7 +299,7 @@ async fn refusals_name_the_missing_right() {
         let headers = format!("content-type: application/json\r\nauthorization: Bearer {key}\r\n");
         let answer = world.request_with_headers(method, target, &headers, body.as_bytes());
         let (status, text) = answer.await;
-        let expected = format!("the right `{missing}`");
+        let expected = format!("the permission `{missing}`");
         let is_refused = status == 403 && text.contains(&expected);
         assert_eq!(
             is_refused,
@@ -317,7 +317,7 @@ async fn refusals_name_the_missing_right() {
         .request_with_headers("GET", "/v1/kv/b", wrong, b"")
         .await;
     assert!(
-        status == 403 && text.contains("the API key is wrong"),
+        status == 403 && text.contains("the API key is invalid"),
         "{text}"
     );
     world.stop().await;
@@ -351,7 +351,7 @@ async fn no_role_includes_rights_over_machines_and_people() {
     ] {
         let answer = world.request_with_headers(method, target, &headers, body.as_bytes());
         let (status, text) = answer.await;
-        let expected = format!("the right `{missing}`");
+        let expected = format!("the permission `{missing}`");
         assert!(
             status == 403 && text.contains(&expected),
             "{method} {target}: {text}"
@@ -526,7 +526,7 @@ async fn revoked_keys_end_their_streams() {
     };
     let (seen, ()) = tokio::join!(watching, revoking);
     assert!(seen.contains("event: progress"), "{seen}");
-    assert!(seen.contains("the API key is wrong"), "{seen}");
+    assert!(seen.contains("the API key is invalid"), "{seen}");
     world.stop().await;
 }
 

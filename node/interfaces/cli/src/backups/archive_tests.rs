@@ -161,7 +161,7 @@ async fn topics_are_backed_up_as_soon_as_their_partitions_return() {
         assert!(left_out().await.contains("a"));
         stop(running).await;
         let running = start(&mut config, true).await;
-        printed("topics are backed up again").await;
+        printed("topic backups have resumed").await;
         assert!(left_out().await.is_empty());
         stop(running).await;
     });

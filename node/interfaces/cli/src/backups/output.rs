@@ -85,7 +85,7 @@ pub(crate) fn verified(verified: &Verified) -> CommandOutput {
         } else {
             "put the missing objects back, or create a new backup"
         };
-        text += &format!("the archived log lacks the entries {first} to {last}: {advice}\n");
+        text += &format!("the archived log is missing entries {first} to {last}: {advice}\n");
         gaps.push(json!({ "first": first, "last": last, "in_newer_backup": gap.is_in_backup }));
     }
     text += &format!(

@@ -221,7 +221,7 @@ impl Catalog {
         }
         if next < end || !is_continued_by(base.end_offset, base.last_epoch, checkpoint) {
             let why =
-                format!("the archive lacks offset {next} of partition {number} of topic {topic}");
+                format!("the archive is missing offset {next} of partition {number} of topic {topic}");
             return Err(Gap { why, from });
         }
         Ok((

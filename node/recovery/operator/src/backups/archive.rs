@@ -133,7 +133,7 @@ impl Archive<'_> {
                 Ok(()) if self.once => return topics.map(|()| archiver.summary()),
                 Ok(()) => {
                     if std::mem::take(&mut failed) {
-                        (self.progress)("the log is archived again");
+                        (self.progress)("log archiving has resumed");
                     }
                 }
                 // The entries up to the newest backup are only needed to end a restore among them.
@@ -222,7 +222,7 @@ impl Archive<'_> {
                 Ok(()) => {
                     complete_at = Some(began);
                     if std::mem::take(&mut failures) >= FAILURES_MAX {
-                        (self.progress)("topics are archived again");
+                        (self.progress)("topic archiving has resumed");
                     }
                 }
                 Err(Failure::Passing(error)) => {
@@ -278,7 +278,7 @@ impl Archive<'_> {
             match create(self.remote, self.repository, &self.backups).await {
                 Ok(created) => {
                     (self.on_backup)(&created);
-                    return (self.progress)("topics are backed up again");
+                    return (self.progress)("topic backups have resumed");
                 }
                 Err(error) => {
                     pause = RETRY_PAUSE_MAX.min(pause * 2);

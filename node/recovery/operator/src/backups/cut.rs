@@ -63,7 +63,7 @@ pub(super) async fn take(
         };
         if checkpoint.has_later_commits(&decisions) {
             return Err(local(format!(
-                "transactions in topic {topic} ended while the partitions were asked"
+                "transactions in topic {topic} ended while the partitions were being queried"
             )));
         }
         checkpoint.forget_ended();

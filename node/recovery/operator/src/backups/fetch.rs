@@ -57,7 +57,7 @@ pub async fn fetch(
     let found = find(storage, name, until).await?;
     // The key first: a wrong one must not cost a download.
     let manifest = found.manifest.map_err(|error| {
-        let hint = "to use an older one, name it; list them with `seaworthy backup ls`";
+        let hint = "to use an older one, specify its name; list them with `seaworthy backup ls`";
         Error::local(error.to_string(), hint)
     })?;
     if !is_named {
@@ -144,7 +144,7 @@ pub(super) async fn find(
             "the storage contains backups of {} clusters, and no name is given",
             found.len()
         );
-        let hint = format!("name a backup; the newest one of each cluster: {names}");
+        let hint = format!("specify a backup; the newest one of each cluster: {names}");
         return Err(Error::usage(message, hint));
     }
     found.pop().ok_or_else(|| {
@@ -178,9 +178,9 @@ async fn check_left_out(
         if let Some(topic) = names.find(|name| lacking.contains(*name)) {
             let (newest, older) = (newest.object_name(), older.object_name());
             let message =
-                format!("the newest backup, {newest}, lacks topic {topic}, which {older} has");
+                format!("the newest backup, {newest}, does not contain topic {topic}, but {older} does");
             let hint = format!(
-                "name one of them, or use --exclude-topic {topic}; an archive continues both"
+                "specify one of them, or use --exclude-topic {topic}; an archive continues both"
             );
             return Err(Error::usage(message, hint));
         }
@@ -209,7 +209,7 @@ async fn find_gap(
     }
     let (first, last) = (end.0 + 1, next.first.0 - 1);
     Ok(Some(format!(
-        "the archived log lacks the entries {first} to {last}: put the missing objects back, or \
+        "the archived log is missing entries {first} to {last}: put the missing objects back, or \
          restore with --to-entry {end}"
     )))
 }
@@ -255,7 +255,8 @@ fn data_key(
     };
     manifest.data_key(&key.pair()).map(Some).ok_or_else(|| {
         let message = format!(
-            "this recovery key does not open the backup: it needs the key with the public part {public}, this one has {}",
+            "this recovery key cannot decrypt the backup: the backup's public key is {public}, \
+             but this key's is {}",
             key.pair().public()
         );
         Error::usage(message, "use the key that was valid when the backup was made")

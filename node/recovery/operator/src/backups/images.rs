@@ -72,7 +72,7 @@ pub async fn restore(
     let found = find(storage, backup, Until::default()).await?;
     let (images, mut results) = (found.manifest.map_err(local)?.images, BTreeMap::new());
     for (image, why) in &images.errors {
-        let message = format!("this backup lacks it ({why}): run `seaworthy apply` again");
+        let message = format!("not in this backup ({why}): run `seaworthy apply` again");
         results.insert(image.clone(), Err(message));
     }
     for (image, config) in &images.configs {
@@ -82,7 +82,7 @@ pub async fn restore(
             while let Some(diff_id) = upload.next_layer().await? {
                 let layer = images.layers.get(&diff_id);
                 let layer =
-                    layer.ok_or_else(|| local(format!("the backup lacks layer {diff_id}")))?;
+                    layer.ok_or_else(|| local(format!("the backup is missing layer {diff_id}")))?;
                 let mut objects = layer.objects(storage);
                 while let Some(object) = objects.read(&layer.archive).await.map_err(local)? {
                     upload.write(&object).await?;
@@ -137,7 +137,7 @@ impl Copier<'_> {
     ) -> Result<(Vec<u8>, bool), Error> {
         let (part, is_last) = read(self.remote, image, diff_id, offset).await?;
         if !is_last && (part.is_empty() || diff_id.is_none() && offset > CONFIG_BYTES_MAX) {
-            return Err(local("a worker sends it without an end"));
+            return Err(local("a worker sent more data than expected"));
         }
         Ok((part, is_last))
     }

@@ -330,7 +330,7 @@ pub async fn newest_entry(remote: Remote, manifest: &Manifest) -> Option<u64> {
 pub async fn create_key(replace: bool, remote: &Remote, env: &Env) -> Result<RecoveryKey, Error> {
     let (settings, _) = remote.call(Call::<ShowBackupSettings>::new()).await?;
     if let Some(existing) = settings.recovery_key.filter(|_| !replace) {
-        let message = format!("there is already a recovery key, with the public part {existing}");
+        let message = format!("there is already a recovery key, with the public key {existing}");
         let error = base::error::Error::new(base::error::Code::Conflict, message);
         let hint = "if it is lost, use --replace; backups that were made with it still need it";
         return Err(error.hint(hint).into());

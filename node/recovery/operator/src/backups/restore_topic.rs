@@ -112,7 +112,8 @@ impl RestoreTopic<'_> {
             |known: &BackupPartition| known.topic == self.into && known.partition >= count;
         if self.partition.is_none() && now.iter().any(is_later) {
             (self.progress)(&format!(
-                "WARNING: the partitions from {count} on did not exist then, and keep their records; to lose them, remove the topic and restore it again"
+                "WARNING: partitions {count} and above did not exist at that time, and keep their \
+                 records; to discard them, remove the topic and restore it again"
             ));
         }
         Ok(RestoredTopic {
@@ -148,7 +149,7 @@ impl RestoreTopic<'_> {
         let what = self
             .partition
             .map_or("the records".to_owned(), |only| format!("partition {only}"));
-        let message = format!("backup {} lacks {what} of topic {topic}", found.object.name);
+        let message = format!("backup {} does not contain {what} of topic {topic}", found.object.name);
         let hint = "check the name, or use --to-time with a time at which the topic existed";
         Err(ApiError::new(Code::NotFound, message).hint(hint).into())
     }
@@ -256,7 +257,7 @@ impl RestoreTopic<'_> {
         });
         if is_in_use && !self.replace {
             let error = ApiError::new(Code::Conflict, format!("topic {} exists", self.into));
-            let hint = "restore beside it with --into NAME, or delete its records with --replace";
+            let hint = "restore to another topic with --into NAME, or delete its records with --replace";
             return Err(error.hint(hint).into());
         }
         if is_in_use && let Some(damage) = find_damage(&source.topics).await?.pop() {

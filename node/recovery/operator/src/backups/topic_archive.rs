@@ -212,7 +212,7 @@ impl<'a> TopicArchiver<'a> {
         }
         // A record after the cut may have superseded the last one of its key. The next cut has it.
         if read.compacted_offset_max > state.stable() {
-            return passing("compaction has overtaken the copy");
+            return passing("compaction has overtaken the archived copy");
         }
         let batches = STANDARD.decode(&read.data).unwrap_or_default();
         let before = batch::before(&batches, state.end);
@@ -222,7 +222,7 @@ impl<'a> TopicArchiver<'a> {
             return passing("its leader returns no records");
         };
         if batch::split(&batches[..length]).any(|(_, bytes)| batch::check(bytes).is_err()) {
-            return passing("its leader returns a damaged batch");
+            return passing("its leader returns a corrupt batch");
         }
         self.waiting.add(
             group,

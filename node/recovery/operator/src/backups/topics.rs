@@ -414,7 +414,7 @@ pub(crate) async fn find(
     topics
         .partitions
         .retain(|partition| choice.includes(&partition.topic));
-    let hint = "name an older backup, or leave the topic out with --exclude-topic";
+    let hint = "specify an older backup, or skip the topic with --exclude-topic";
     let checked = topics.check_complete();
     checked.map_err(|error| Error::local(error.to_string(), hint))?;
     Ok(topics)

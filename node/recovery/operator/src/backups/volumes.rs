@@ -276,7 +276,8 @@ impl Restore<'_> {
         {
             let why = match worker_path {
                 Some(path) => format!(
-                    "it stands for {path}, which no backup has: restore that yourself; if its worker was removed, then run: seaworthy volume rm {name}"
+                    "it refers to {path}, which is not in any backup: restore that path manually; \
+                     if its worker was removed, then run: seaworthy volume rm {name}"
                 ),
                 None => format!(
                     "lost, and not in the backup; to start without its files: seaworthy volume import {name} --empty"
@@ -316,7 +317,7 @@ impl Restore<'_> {
             return match Export::start(self.remote, name, ExportMethod::Dump, None).await {
                 Ok(_) => Ok(format!("kept as it is on {node}; to overwrite it: {flags}")),
                 Err(error) => Err(local(format!(
-                    "{}; if its files are gone for good, use {flags}",
+                    "{}; if its files are permanently lost, use {flags}",
                     reason(&error)
                 ))),
             };
@@ -332,7 +333,7 @@ impl Restore<'_> {
             let newest = others.max_by_key(Manifest::position);
             let other = newest.map_or("no other one".to_owned(), |other| other.object_name());
             return Err(local(format!(
-                "this backup lacks it ({why}); {other} has it"
+                "not in this backup ({why}); {other} has it"
             )));
         }
         if now.is_some_and(|now| has_lost_its_slot(now, specs)) {
@@ -439,7 +440,7 @@ async fn prepare(
     let call = Call::<ListServiceTasks>::new().with(&SERVICE, spec.name.as_str());
     let mut tasks = remote.list(call).await?.0.tasks.into_iter();
     let task = tasks.find(|task| task.state == State::Running && volume.tasks.contains(&task.id));
-    let task = task.ok_or_else(|| failed("no task runs"))?.id;
+    let task = task.ok_or_else(|| failed("no task is running"))?.id;
     let result = match results.remove(&task) {
         Some(result) => result,
         None => match remote

@@ -53,7 +53,7 @@ impl<'a> RestartLock<'a> {
                     Code::PreconditionFailed => {
                         let seconds = TTL.as_secs();
                         let hint = format!(
-                            "wait until it has ended; if it was killed, try again after {seconds} s"
+                            "wait until it finishes; if it was killed, try again after {seconds} s"
                         );
                         let text = "another `cluster restart` is running";
                         Error::new(Code::Conflict, text).hint(hint).into()

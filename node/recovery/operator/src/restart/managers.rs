@@ -35,9 +35,9 @@ pub(super) async fn restart(
     let voters: Vec<NodeId> = voters.map(|voter| voter.id).collect();
     let stops_voter = ids.is_empty() || ids.iter().any(|id| voters.contains(id));
     if stops_voter && voters.len() < 3 && !force {
-        let message = "a cluster with fewer than three voters stops while one of them restarts";
+        let message = "a cluster with fewer than three voters is unavailable while one of them restarts";
         return Err(error::Error::new(Code::Conflict, message)
-            .hint("use --force to interrupt it for a moment")
+            .hint("use --force to accept brief downtime")
             .into());
     }
     members.retain(|member| ids.is_empty() || ids.contains(&member.id));
@@ -48,7 +48,8 @@ pub(super) async fn restart(
         restart_all(&members, true, remote, progress).await?;
     } else if !RestartLock::is_possible(remote).await {
         progress(
-            "the cluster takes no writes, so there is no lock: run only one restart at a time",
+            "the cluster is not accepting writes, so the restart lock cannot be taken: run only \
+             one restart at a time",
         );
         restart_all(&members, false, remote, progress).await?;
     } else {
@@ -124,14 +125,14 @@ fn obstacles(members: &[MemberInfo], id: NodeId) -> Vec<String> {
     let count = stopping.len() + others.len();
     if !stopping.is_empty() && others.len() * 2 <= count {
         why.push(format!(
-            "a cluster of {count} voters has no majority without it"
+            "a cluster of {count} voters loses quorum without it"
         ));
     }
     for other in others {
         match (other.active, other.replication_lag) {
             (Some(true), Some(lag)) if lag <= LAG_MAX => {}
             (Some(true), lag) => why.push(format!(
-                "{} lacks {} entries",
+                "{} is {} entries behind",
                 other.name,
                 lag.unwrap_or_default()
             )),
@@ -171,7 +172,7 @@ async fn restart_one(member: &MemberInfo, remote: &Remote) -> Result<(), Error> 
     while !has_returned(member, asked, remote).await {
         if remote.clock.now() >= deadline {
             let message = format!(
-                "{} has not returned within {} s after its restart",
+                "{} did not come back within {} s of its restart",
                 member.name,
                 STEP_MAX.as_secs()
             );
@@ -250,7 +251,7 @@ mod tests {
         assert_eq!(obstacles(&members, NodeId(2)), ["n3 does not respond"]);
         assert!(obstacles(&members, NodeId(3)).is_empty());
         members[2] = member(3, Role::Follower, Some(5_000));
-        assert_eq!(obstacles(&members, NodeId(1)), ["n3 lacks 5000 entries"]);
+        assert_eq!(obstacles(&members, NodeId(1)), ["n3 is 5000 entries behind"]);
     }
 
     #[test]
@@ -261,7 +262,7 @@ mod tests {
         ];
         for count in [1, 2] {
             let why = obstacles(&members[..count], NodeId(1));
-            assert!(why[0].contains("no majority without it"), "{why:?}");
+            assert!(why[0].contains("loses quorum without it"), "{why:?}");
         }
     }
 }

@@ -175,7 +175,7 @@ async fn read(
                 return Records::from_bytes(decode_data(data)?).map_err(unreadable);
             }
             Ok(Some(SiteRecords::Error(reason))) => reason,
-            Ok(None) => "the response does not have it".to_owned(),
+            Ok(None) => "it is missing from the response".to_owned(),
             Err(Error::Remote(error)) => error.message,
             Err(error) => return Err(error),
         };

@@ -300,7 +300,7 @@ async fn check_standby(standby: &Remote, site: &SiteInfo, wanted: &[String]) -> 
     match names.find(|name| matches(wanted, name) && !matches(followed, name)) {
         Some(topic) => Err(Error::local(
             format!(
-                "site {} has a topic {topic}, which a standby loses",
+                "site {} has a topic {topic}, which would be deleted on a standby",
                 site.name
             ),
             "add --discard to replace it",
@@ -355,7 +355,7 @@ fn witness(
 fn existing_pair<'a>(primary: &'a Member, standby: &Member) -> Result<Option<&'a SiteInfo>, Error> {
     if primary.status.cluster_id == standby.status.cluster_id {
         return Err(Error::usage(
-            "both contexts name the same cluster",
+            "both contexts refer to the same cluster",
             "see `seaworthy context ls`",
         ));
     }

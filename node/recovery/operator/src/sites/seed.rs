@@ -35,7 +35,7 @@ pub async fn standby_site(standby: &Remote) -> Result<SiteInfo, Error> {
     let (status, _) = standby.call(Call::<ShowSite>::new()).await?;
     let Some(site) = status.site.filter(|site| site.state.role.follows()) else {
         let hint = "select the standby with --context; a fenced site must rejoin first";
-        return Err(Error::local("this cluster is no standby", hint));
+        return Err(Error::local("this cluster is not a standby", hint));
     };
     Ok(site)
 }

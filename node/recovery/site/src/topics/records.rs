@@ -311,7 +311,7 @@ async fn copy_from(
         if answer.partitions.len() == led.len() {
             Ok(answer.partitions)
         } else {
-            Err(conflict("the primary has left out a partition".to_owned()))
+            Err(conflict("the primary omitted a partition".to_owned()))
         }
     });
     let read = match read {
@@ -338,7 +338,7 @@ async fn write(
         SiteRecords::Error(reason) => Err(reason),
     };
     let mut records =
-        records.map_err(|why| link.error(&format!("the primary's cannot be read: {why}")))?;
+        records.map_err(|why| link.error(&format!("the primary's partition cannot be read: {why}")))?;
     context.count_bytes(records.batches.len() as u64 * 4 / 3);
     let (mut point, primary_end) = (records.point.take(), records.end);
     let from = progress.end;

@@ -44,7 +44,8 @@ impl Disk {
         let stored = match fs::read(dir.join(STATE_FILE)) {
             Ok(bytes) => decode(&bytes).ok_or_else(|| {
                 io::Error::other(format!(
-                    "{STATE_FILE} is damaged: remove it, start the witness, and run `site pair` with its new token"
+                    "{STATE_FILE} is corrupt: remove it, start the witness, and run `site pair` \
+                     with its new token"
                 ))
             })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Stored {
@@ -119,7 +120,7 @@ mod tests {
         let state = dir.join(STATE_FILE);
         let text = fs::read_to_string(&state).unwrap();
         fs::write(&state, text.replace("\"epoch\":2", "\"epoch\":0")).unwrap();
-        assert!(failure().contains("damaged"));
+        assert!(failure().contains("corrupt"));
         fs::remove_file(&state).unwrap();
         open("third").unwrap();
         assert_eq!(fs::read(dir.join(TOKEN_FILE)).unwrap(), b"third\n");

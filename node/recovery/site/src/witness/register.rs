@@ -103,7 +103,7 @@ impl Register {
         let before = self.positions.get(&pairing).copied();
         if before.is_none() && self.positions.len() >= PAIRINGS_MAX {
             return Err(format!(
-                "it knows {PAIRINGS_MAX} pairings: use a new witness"
+                "it already has the maximum of {PAIRINGS_MAX} pairings: use a new witness"
             ));
         }
         let position = before.map_or(heard, |before| before.max(heard));

@@ -78,7 +78,7 @@ pub async fn run(
         let pairings = register.positions.len() as u64;
         metrics.pairings.store(pairings, Ordering::Relaxed);
         let Some((request, reply)) = requests.recv().await else {
-            return Err("the listener has ended".to_owned());
+            return Err("the listener has closed".to_owned());
         };
         let stepped = register.step(request, env.clock.now());
         count(match (request, &stepped) {
@@ -139,7 +139,7 @@ async fn serve(
     let (connection, request) = Connection::accept(stream, &token, nonce).await?;
     let (sender, reply) = oneshot::channel();
     let sent = requests.send((request, sender)).await;
-    sent.map_err(|_| io::Error::other("the witness stops"))?;
+    sent.map_err(|_| io::Error::other("the witness is stopping"))?;
     let reply = reply.await.map_err(io::Error::other)?;
     connection.answer(&reply).await
 }

@@ -114,7 +114,7 @@ impl Connection {
         self.stream.read_exact(&mut frame).await?;
         let (tag, json) = frame.split_at(32);
         self.mac(direction, json).verify_slice(tag).map_err(|_| {
-            io::Error::other("the tokens differ: run `site pair` with the witness's token")
+            io::Error::other("token mismatch: run `site pair` with the witness's token")
         })?;
         Ok(serde_json::from_slice(json)?)
     }
@@ -145,7 +145,7 @@ mod tests {
             assert_eq!(request.ok(), (token == "right").then_some(RENEW));
             match token {
                 "right" => assert_eq!(reply.unwrap(), Err("full".to_owned())),
-                _ => assert!(reply.unwrap_err().to_string().contains("tokens differ")),
+                _ => assert!(reply.unwrap_err().to_string().contains("token mismatch")),
             }
         }
     }

@@ -300,7 +300,7 @@ pub fn abandon_member_data(
     } else {
         quarantine::finish(dirs, incarnation)
     };
-    moved.map_err(|error| format!("moving damaged data aside: {error}"))?;
+    moved.map_err(|error| format!("moving corrupt data aside: {error}"))?;
     Ok(reason)
 }
 

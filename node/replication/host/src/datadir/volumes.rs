@@ -10,14 +10,15 @@ use std::path::{Path, PathBuf};
 pub fn check_layout(dirs: &Dirs) -> Result<(), String> {
     if dirs.root.join("worker.state").exists() {
         return Err(format!(
-            "the data directory {} belongs to a worker: give the manager another data_dir",
+            "the data directory {} belongs to a worker: use a different data_dir for the manager",
             dirs.root.display()
         ));
     }
     let parts = [&dirs.wal, &dirs.groups, &dirs.store, &dirs.snapshots];
     if let Some(link) = parts.iter().find(|part| part.is_symlink()) {
         return Err(format!(
-            "{} is a symbolic link: replace it by the directory itself. To give wal or groups another disk, mount that there",
+            "{} is a symbolic link: replace it with the directory itself. To put wal or groups on \
+             another disk, mount the disk there",
             link.display()
         ));
     }
@@ -25,7 +26,8 @@ pub fn check_layout(dirs: &Dirs) -> Result<(), String> {
     for part in [&dirs.store, &dirs.snapshots] {
         if device(part)?.is_some_and(|device| Some(device) != root) {
             return Err(format!(
-                "{} is on another volume than the data directory, which only wal and groups may be: move its files there, and unmount it",
+                "{} is on a different volume than the data directory, which is only allowed for \
+                 wal and groups: move its files to the data directory's volume, and unmount it",
                 part.display()
             ));
         }
@@ -162,7 +164,7 @@ mod tests {
         (dirs.wal, dirs.groups) = ("/proc".into(), "/proc".into());
         assert_eq!(check_layout(&dirs), Ok(()));
         dirs.store = "/proc".into();
-        assert!(check_layout(&dirs).unwrap_err().contains("another volume"));
+        assert!(check_layout(&dirs).unwrap_err().contains("different volume"));
         let dirs = Dirs::new(home.path());
         std::os::unix::fs::symlink(home.path(), &dirs.wal).unwrap();
         assert!(check_layout(&dirs).unwrap_err().contains("symbolic link"));

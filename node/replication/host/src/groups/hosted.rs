@@ -247,7 +247,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
             }
             Notice::ReadFailed(read, _) => {
                 if let Some(requester) = self.requesters.take(read) {
-                    let text = "no majority confirmed the read in time";
+                    let text = "the read timed out waiting for a quorum";
                     requester.fail(Error::new(Code::Timeout, text));
                 }
             }
@@ -276,7 +276,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         let input = match call {
             GroupCall::Read { reply, .. } if !self.group.replica.raft().has_state() => {
                 let text = format!("this node has lost the state of group {}", self.group.id);
-                let hint = "it gets the state from the leader; retry in a moment";
+                let hint = "it is recovering the state from the leader; retry in a moment";
                 return drop(reply.send(Err(Error::new(Code::TooStale, text).hint(hint))));
             }
             GroupCall::Propose {
@@ -509,7 +509,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         let advice = if voters[..] == [self.group.replica.id().0] {
             "there is no other replica: restart the node to try again"
         } else {
-            "it gets the state from another one"
+            "it will recover the state from another replica"
         };
         tracing::error!(%group, %reason, "this node's replica of the group has failed; {advice}");
         self.group.applier.stop();

@@ -31,9 +31,9 @@ const REOPEN_PAUSE: Duration = Duration::from_secs(5);
 const PREPARED_MAX: usize = 6;
 
 /// What to do if the log has lost something.
-const REPLACE: &str = "its replicas of all partitions stay closed, and everything else goes on. To get them back, \
-    check that its disks work and are mounted, and restart this manager. If this error returns, \
-    stop it, empty its data directory and start it again: it joins as a new member";
+const REPLACE: &str = "all of its partition replicas stay offline; everything else keeps working. To recover them, \
+     check that its disks work and are mounted, and restart this manager. If this error recurs, \
+     stop it, empty its data directory and start it again: it joins as a new member";
 
 /// The location and the owner of the log.
 #[derive(Clone)]
@@ -189,7 +189,7 @@ impl Host {
     pub(crate) fn close_groups_log(&mut self, fault: NotOpened) {
         let pause = match &fault {
             NotOpened::Failed(reason) => {
-                tracing::error!(%reason, "the log of this node's partitions has failed; trying again");
+                tracing::error!(%reason, "this node's partition log has failed; retrying");
                 REOPEN_PAUSE
             }
             NotOpened::Lost(reason) => {
@@ -241,7 +241,7 @@ impl Host {
         let OpenedLog { wal, groups } = match opened {
             Ok(opened) => opened,
             Err(NotOpened::Failed(reason)) => {
-                tracing::warn!(%reason, "the log of this node's partitions cannot be opened now; trying again");
+                tracing::warn!(%reason, "cannot open this node's partition log; retrying");
                 // Requests get an error until then.
                 self.groups_log.state = State::Closed(NotOpened::Failed(reason));
                 self.start_opening(REOPEN_PAUSE, None);
@@ -324,7 +324,7 @@ fn open(place: &LogLocation) -> Result<OpenedLog, NotOpened> {
     let failed = |error: std::io::Error| NotOpened::Failed(format!("{}: {error}", path.display()));
     let unusable = |error: wal::Error| match error {
         wal::Error::Damaged(damaged) => {
-            NotOpened::Lost(format!("it is damaged: {}", damaged.damage))
+            NotOpened::Lost(format!("it is corrupt: {}", damaged.damage))
         }
         error => NotOpened::Failed(error.to_string()),
     };

@@ -423,7 +423,7 @@ impl Groups {
         let queued = self.requests.try_send(GroupRequest::Call(group, call));
         async move {
             queued.map_err(|_| {
-                let text = "too many requests wait for the groups of this node";
+                let text = "too many requests are queued for this node's Raft groups";
                 let hint = "the command was not executed; retry in a moment";
                 Error::new(Code::Overloaded, text).hint(hint)
             })?;

@@ -202,7 +202,7 @@ fn install_newest<M: StateMachine>(
                 return Ok(Some(((meta.index, meta.term), meta.conf.clone())));
             }
             Err(error) if error.is_file_damaged() => {
-                tracing::warn!(%error, "a snapshot is damaged and is not used");
+                tracing::warn!(%error, "a snapshot is corrupt and was skipped");
             }
             Err(error) => return Err(error.to_string()),
         }

@@ -169,7 +169,7 @@ impl GroupSet {
         }
         self.closed_installs.retain(|_, job| job.strong_count() > 0);
         if self.closed_installs.contains_key(&group) {
-            let text = format!("group {group} still installs a snapshot");
+            let text = format!("group {group} is still installing a snapshot");
             return Err(Error::new(Code::Conflict, text).hint("retry later"));
         }
         self.opening.insert(group);
@@ -356,7 +356,7 @@ impl GroupSet {
         }
         let Some(running) = self.running.get(&group) else {
             self.keep_early_pre_vote(group, messages);
-            return tracing::debug!(%group, %from, "refused messages of an unknown group");
+            return tracing::debug!(%group, %from, "dropped messages for an unknown group");
         };
         let pace = running
             .pace(host.now())

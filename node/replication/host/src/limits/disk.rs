@@ -342,7 +342,7 @@ impl Host {
         if let Err(error) = result
             && !has_failed
         {
-            tracing::warn!(%error, "the space of deleted keys cannot be freed now; retrying");
+            tracing::warn!(%error, "cannot reclaim the space of deleted keys; retrying");
         }
         self.disk.next_reclaim = self.now().plus(pause);
         self.disk.is_reclaiming = false;
@@ -414,7 +414,7 @@ impl Host {
         } else if running.is_some_and(|span| span >= timeout) {
             Some("its disk has stalled")
         } else if (self.disk.reads_short_since).is_some_and(|at| now.since(at) >= timeout) {
-            Some("it lacks memory or file descriptors")
+            Some("it is out of memory or file descriptors")
         } else {
             None
         }

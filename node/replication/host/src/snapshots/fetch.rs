@@ -111,7 +111,7 @@ impl Fetch {
         let offer = self.offers.borrow().clone();
         // Otherwise each group of a failed leader would keep its place until a timeout.
         if self.clock.now().since(offer.received_at) > self.timeout * 2 {
-            return Err(format!("node {} does not offer it any more", offer.from));
+            return Err(format!("node {} no longer offers it", offer.from));
         }
         let (dir, size) = (self.dir.clone(), offer.file.size);
         let job = (self.short_thread).run(move || (store::disk_space(&dir), growth(&dir, size)));

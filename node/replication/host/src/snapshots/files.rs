@@ -99,8 +99,10 @@ pub struct SnapshotFiles {
     installs: watch::Sender<Installs>,
     /// Files that are being read for followers.
     sending: BTreeMap<NodeId, TransferProgress>,
-    /// Number of started and of completed replacements of the state by a snapshot of the leader.
-    replaced: (u64, u64),
+    /// How often a snapshot of the leader has begun to replace the state.
+    replacements_started: u64,
+    /// How many of those replacements are complete.
+    replacements_completed: u64,
     /// Generation of the state that the snapshot is taken from.
     taken_from: u64,
     /// True if the current state was found damaged.
@@ -135,14 +137,14 @@ impl SnapshotFiles {
 
     /// Generation of the state: changes whenever views of it may lose their files.
     pub fn generation(&self) -> u64 {
-        self.replaced.0 + self.replaced.1
+        self.replacements_started + self.replacements_completed
     }
 
     /// Whether a read in the state of `generation` found damage in the current state: the replica
     /// could not compact its log, and would return wrong reads. False if the read was from an
     /// earlier generation, whose files are removed.
     pub(crate) fn is_damage_of(&mut self, generation: u64) -> bool {
-        let is_current = self.replaced.0 == self.replaced.1 && generation == self.generation();
+        let is_current = self.replacements_started == self.replacements_completed && generation == self.generation();
         self.is_state_damaged |= is_current;
         is_current
     }
@@ -185,7 +187,7 @@ impl SnapshotFiles {
     /// The fetched file of the snapshot at `index`, which replaces the state now.
     pub(crate) fn start_install(&mut self, index: Index) -> Option<PathBuf> {
         let file = self.fetched.get(&index).cloned()?;
-        self.replaced.0 += 1;
+        self.replacements_started += 1;
         self.installs.send_replace(Installs {
             last: index,
             is_running: true,
@@ -195,8 +197,8 @@ impl SnapshotFiles {
 
     /// The snapshot at `index` has replaced the state.
     pub fn installed(&mut self, index: Index) {
-        self.replaced.1 += 1;
-        let is_running = self.replaced.0 > self.replaced.1;
+        self.replacements_completed += 1;
+        let is_running = self.replacements_started > self.replacements_completed;
         self.installs.send_modify(|now| now.is_running = is_running);
         self.is_state_lost = false;
         self.fetched.retain(|at, _| *at > index);
@@ -209,8 +211,8 @@ impl SnapshotFiles {
 
     /// The state is lost. A snapshot that was to be installed is fetched again.
     pub(crate) fn lose_state(&mut self) {
-        self.replaced.0 += 1;
-        self.replaced.1 = self.replaced.0;
+        self.replacements_started += 1;
+        self.replacements_completed = self.replacements_started;
         self.cancel_install();
         self.fetched.clear();
         self.is_state_damaged = false;
@@ -282,7 +284,7 @@ impl SnapshotFiles {
         let removed = (host.snapshot_thread_of(group)).run(move || remove_after(&dir, last));
         host.shared.tasks.spawn(async move {
             if let Ok(Err(error)) = removed.await {
-                tracing::warn!(%error, "unused snapshots stay until the next fetch");
+                tracing::warn!(%error, "unused snapshots are kept until the next fetch");
             }
         });
     }

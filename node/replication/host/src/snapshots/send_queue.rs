@@ -231,9 +231,9 @@ impl SendQueue {
         let count = too_large.clone().count();
         let (group, largest) = too_large.max_by_key(|(_, ticket)| ticket.demand.bytes)?;
         let text = format!(
-            "cannot be copied to node {}, so it lacks a replica: its snapshot needs {} MiB and a \
-            reserve of {} MiB, but only {} MiB are free on this manager, its leader. Partitions \
-            that do not fit: {count}. To continue, {SPACE_ADVICE}",
+            "cannot be copied to node {}, so it is under-replicated: its snapshot needs {} MiB \
+             and a reserve of {} MiB, but only {} MiB are free on this manager, its leader. \
+             Partitions that do not fit: {count}. To continue, {SPACE_ADVICE}",
             largest.demand.follower?,
             largest.demand.bytes.div_ceil(1 << 20),
             reserve >> 20,

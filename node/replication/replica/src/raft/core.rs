@@ -45,7 +45,8 @@ pub struct Settings {
 pub enum Error {
     /// A leadership transfer is in progress, or too much is uncommitted.
     #[error(
-        "the proposal was dropped: leadership is being transferred, or too much is uncommitted"
+        "the proposal was dropped: leadership is being transferred, or too many entries are \
+         uncommitted"
     )]
     Dropped,
     #[error("this node is not the leader")]

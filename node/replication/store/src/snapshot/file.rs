@@ -213,7 +213,7 @@ impl<'p> Reader<'p> {
             reader.checksum.reset();
             reader.checksum.update(&format::MAGIC);
             return Err(match read_blocks(reader, |_| Ok(())) {
-                Ok(_) => Error::invalid(path, "its version number is damaged"),
+                Ok(_) => Error::invalid(path, "its version number is corrupt"),
                 Err(_) => newer,
             });
         }
@@ -252,7 +252,7 @@ impl<'p> Reader<'p> {
         let payload = self.read_bytes(u64::from(number(1)))?;
         if format::checksum(&head[..5], &payload) != number(5) {
             let at = self.offset;
-            return Err(self.invalid(format!("the frame that ends at byte {at} is damaged")));
+            return Err(self.invalid(format!("the frame that ends at byte {at} is corrupt")));
         }
         Ok((kind, payload))
     }

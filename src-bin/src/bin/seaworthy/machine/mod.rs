@@ -102,7 +102,7 @@ pub(crate) async fn follow_address(worker_dir: &Path, listen: &str) -> Result<()
     let result = setup.follow_address(&mut record).await;
     match result {
         Ok(()) if record.has_moved => {
-            Err(Error::local("the worker restarts at its new address", ""))
+            Err(Error::local("the worker is restarting at its new address", ""))
         }
         // An operator may have edited the settings by hand.
         Err(error) if is_recorded => Err(error),
@@ -318,7 +318,7 @@ fn lock(dir: &Path) -> Result<OwnedFd, Error> {
     let file = open(dir.join("machine.lock"), flags, Mode::RUSR | Mode::WUSR);
     let file = file.map_err(|error| file_error(dir, error))?;
     flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| {
-        let message = format!("Seaworthy already runs with {}", dir.display());
+        let message = format!("Seaworthy is already running with {}", dir.display());
         Error::local(message, "to add a machine, run: seaworthy cluster invite")
     })?;
     Ok(file)

@@ -76,9 +76,9 @@ impl Processes {
     pub(super) fn check(&mut self) -> Result<(), Error> {
         for Node { role, child, .. } in lock(&self.nodes).iter_mut() {
             if let Ok(Some(status)) = child.try_wait() {
-                let hint = "fix the cause, which is printed above; the same command continues";
+                let hint = "fix the error printed above, then rerun the command to resume";
                 return Err(Error::local(
-                    format!("the {role} has ended ({status})"),
+                    format!("the {role} exited ({status})"),
                     hint,
                 ));
             }
@@ -100,7 +100,7 @@ impl Processes {
                     continue;
                 };
                 crate::print_error(&format!(
-                    "the {role} has ended ({status}), and starts again\n"
+                    "the {role} exited ({status}); restarting it\n"
                 ));
                 match command.spawn() {
                     Ok(next) => *child = next,

@@ -23,8 +23,8 @@ const SETTINGS: &str = "/etc/seaworthy";
 /// Checks that units can be installed, before anything is changed.
 pub(super) fn check() -> Result<(), Error> {
     if !Path::new("/run/systemd/system").exists() {
-        let hint = "leave out --systemd: the command then runs until you stop it";
-        return Err(Error::usage("systemd does not run on this machine", hint));
+        let hint = "omit --systemd to run in the foreground";
+        return Err(Error::usage("systemd is not running on this machine", hint));
     }
     if !rustix::process::geteuid().is_root() {
         return Err(Error::usage(
@@ -181,6 +181,6 @@ fn run(program: &str, args: &[&str]) -> Result<(), Error> {
     let message = format!("`{program} {}` has failed: {reason}", args.join(" "));
     Err(Error::local(
         message,
-        "fix the cause; the same command continues",
+        "fix the cause, then rerun the command to resume",
     ))
 }

@@ -158,7 +158,7 @@ fn a_worker_moves_into_a_leaf_group_before_it_sets_limits() {
     assert!(
         move_to_leaf(&own, false)
             .unwrap_err()
-            .contains("other programs")
+            .contains("other processes")
     );
     // systemd would start the next run in this group.
     let unit = root.path().join("worker.service");
