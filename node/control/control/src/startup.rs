@@ -290,7 +290,7 @@ fn open(
             }),
             None => find_member_traces(dirs, file.as_ref())?,
         },
-        Err(wal::Error::Damaged(damaged)) => Some(DataLoss {
+        Err(wal::Error::Corrupt(damaged)) => Some(DataLoss {
             reason: format!("the log is damaged: {}", damaged.damage),
             member: damaged.genesis().map(Into::into),
             has_log: true,
@@ -595,7 +595,7 @@ fn open_store(
                 found = Some(store);
                 break;
             }
-            Err(error) if error.is_file_damaged() => {
+            Err(error) if error.is_file_corrupt() => {
                 let reason = error.to_string();
                 journal.record(Event::StoreRebuilt { reason });
                 bad.push(file.path);

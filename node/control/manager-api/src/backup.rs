@@ -225,7 +225,7 @@ fn readable<T>(
 ) -> Result<T, Error> {
     match result {
         Ok(Ok(read)) => Ok(read),
-        Ok(Err(error)) if error.is_file_damaged() => {
+        Ok(Err(error)) if error.is_file_corrupt() => {
             let message = format!("the snapshot at entry {} cannot be read: {error}", entry.0);
             Err(Error::new(Code::NotFound, message)
                 .hint("it may have been replaced by a newer one: start the backup again"))

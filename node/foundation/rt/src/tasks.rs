@@ -83,22 +83,22 @@ impl Spawner {
 /// Finished tasks are removed only when the list has grown to this length, or to twice its length
 /// after the last removal. Checking the list for each new task would cost a busy node more than the
 /// tasks themselves.
-const LOOK_LEN_MIN: usize = 64;
+const PRUNE_LEN_MIN: usize = 64;
 
 #[derive(Default)]
 struct TaskHandles {
     /// Some of them may have finished.
     tasks: Vec<JoinHandle<()>>,
     /// Length at which finished tasks are removed.
-    look_at: usize,
+    prune_at: usize,
 }
 
 impl TaskHandles {
     /// Adds `task`. Doubling the threshold keeps the amortized cost of the cleanup constant.
     fn add(&mut self, task: JoinHandle<()>) {
-        if self.tasks.len() >= self.look_at {
+        if self.tasks.len() >= self.prune_at {
             self.tasks.retain(|task| !task.is_finished());
-            self.look_at = (self.tasks.len() * 2).max(LOOK_LEN_MIN);
+            self.prune_at = (self.tasks.len() * 2).max(PRUNE_LEN_MIN);
         }
         self.tasks.push(task);
     }

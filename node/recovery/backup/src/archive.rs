@@ -82,7 +82,7 @@ pub async fn manifests_of(storage: &Storage, cluster: ClusterId) -> Result<Vec<M
 }
 
 async fn read_manifest(storage: &Storage, object: &Object) -> Result<Manifest, Error> {
-    let damaged = |why: String| Error::Damaged {
+    let damaged = |why: String| Error::Corrupt {
         name: object.name.clone(),
         why,
     };
@@ -132,7 +132,7 @@ pub async fn store(
         stored.add(&part);
     }
     if stored.digest() != sent.digest() {
-        return Err(Error::Damaged {
+        return Err(Error::Corrupt {
             name: object.name,
             why: "the data read back from the storage differs from the data written".to_owned(),
         });
@@ -218,7 +218,7 @@ pub async fn fetch_snapshot(
     let at = path.to_owned();
     let extracted = io_thread.run(move || file::extract_snapshot(&at)).await?;
     extracted.map_err(|error| match error {
-        Error::Damaged { why, .. } => Error::Damaged {
+        Error::Corrupt { why, .. } => Error::Corrupt {
             name: object.name.clone(),
             why,
         },
@@ -285,7 +285,7 @@ pub async fn remove_old(
                 let is_complete = manifest.is_complete();
                 own.push((manifest.position(), backup.object.name, is_complete));
             }
-            Ok(_) | Err(Error::Damaged { .. }) => {}
+            Ok(_) | Err(Error::Corrupt { .. }) => {}
             Err(_) if backup.object.bytes == 0 => {}
             // The backup may be intact, and one to keep. It would lose the archive after it.
             Err(error) => return Err(error),

@@ -84,7 +84,7 @@ fn check_snapshot(path: &Path, manifest: &Manifest) -> Result<(), Error> {
 
 pub(crate) fn damaged(path: &Path, why: impl Into<String>) -> Error {
     let name = path.file_name().unwrap_or(path.as_os_str());
-    Error::Damaged {
+    Error::Corrupt {
         name: name.to_string_lossy().into_owned(),
         why: why.into(),
     }

@@ -41,7 +41,7 @@ pub enum Error {
     Storage(#[from] rt::storage::Error),
     /// The backup is incomplete or damaged.
     #[error("backup {name} is corrupt: {why}")]
-    Damaged { name: String, why: String },
+    Corrupt { name: String, why: String },
     /// Another version wrote the backup, in another format.
     #[error("{0}")]
     OtherFormat(String),

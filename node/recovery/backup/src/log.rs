@@ -111,7 +111,7 @@ pub async fn verify_log(storage: &Storage, backup: &Manifest) -> Result<Verified
             Ok(entries) => {
                 times.insert(part.object.name, last_time_ms(&entries));
             }
-            Err(error @ Error::Damaged { .. }) => log.damaged.push(error),
+            Err(error @ Error::Corrupt { .. }) => log.damaged.push(error),
             Err(error) => return Err(error),
         }
     }
@@ -137,7 +137,7 @@ pub async fn newest_stored(storage: &Storage, backup: &Manifest) -> Result<(Inde
     match fetch_part(storage, &part).await {
         Ok(entries) => Ok((part.last, time_ms.max(last_time_ms(&entries)))),
         // A restore may end before it.
-        Err(Error::Damaged { .. }) => Ok((part.last, time_ms)),
+        Err(Error::Corrupt { .. }) => Ok((part.last, time_ms)),
         Err(error) => Err(error),
     }
 }
@@ -203,7 +203,7 @@ pub async fn store_part(
     cluster: ClusterId,
     entries: Vec<u8>,
 ) -> Result<String, Error> {
-    let decoded = decode_entries(&entries).map_err(|why| Error::Damaged {
+    let decoded = decode_entries(&entries).map_err(|why| Error::Corrupt {
         name: "that a manager returned".to_owned(),
         why,
     })?;
@@ -237,7 +237,7 @@ pub fn fetch_parts(
 
 /// Downloads and verifies a part. Returns its encoded entries.
 pub async fn fetch_part(storage: &Storage, part: &LogPart) -> Result<Bytes, Error> {
-    let damaged = |why: &str| Error::Damaged {
+    let damaged = |why: &str| Error::Corrupt {
         name: part.object.name.clone(),
         why: why.to_owned(),
     };

@@ -142,7 +142,7 @@ impl PartName {
     }
 
     fn damaged(self, why: impl std::fmt::Display) -> Error {
-        Error::Damaged {
+        Error::Corrupt {
             name: self.object(),
             why: format!("{why}; without this object, topics are restored up to the one before"),
         }

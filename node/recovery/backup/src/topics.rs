@@ -147,7 +147,7 @@ impl StoredPartition {
 
     fn damaged(&self, backup: &str, why: impl std::fmt::Display) -> Error {
         let (topic, partition) = (&self.topic, self.partition);
-        Error::Damaged {
+        Error::Corrupt {
             name: backup.to_owned(),
             why: format!("partition {partition} of topic {topic}: {why}"),
         }
@@ -496,7 +496,7 @@ pub(crate) async fn find_unused(
                 needed.extend(partitions.flat_map(|stored| stored.object_names(&name)));
                 needed.extend(manifest.images.object_names());
             }
-            Err(Error::Damaged { .. }) => {}
+            Err(Error::Corrupt { .. }) => {}
             Err(_) if listed.object.bytes == 0 => {}
             // The backup may be intact, and nobody knows what it needs.
             Err(error) => return Err(error),

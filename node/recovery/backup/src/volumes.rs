@@ -145,7 +145,7 @@ impl<'a> VolumeObjects<'a> {
     }
 
     fn damaged(&self, why: &str) -> Error {
-        Error::Damaged {
+        Error::Corrupt {
             name: self.backup.to_owned(),
             why: format!("volume {}: {why}", self.done.name),
         }

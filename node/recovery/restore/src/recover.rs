@@ -483,7 +483,7 @@ fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
     }
     let (wal, recovered) = match Wal::open(&dirs.wal, wal_options(knobs)) {
         Ok(opened) => opened,
-        Err(wal::Error::Damaged(damaged)) => {
+        Err(wal::Error::Corrupt(damaged)) => {
             return Err(format!("its log is corrupt: {}", damaged.damage));
         }
         Err(error) => return Err(error.to_string()),

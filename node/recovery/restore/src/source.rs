@@ -165,8 +165,8 @@ fn readable_log(dirs: &Dirs, knobs: &Knobs) -> (Option<MemberRef>, GroupLog) {
     let opened = dirs.wal.is_dir();
     let (owner, log) = match opened.then(|| Wal::open(&dirs.wal, wal_options(knobs))) {
         Some(Ok((_, mut found))) => (found.genesis, found.groups.remove(&CONTROL_GROUP)),
-        Some(Err(wal::Error::Damaged(found))) => {
-            let log = found.groups_before_damage().get(&CONTROL_GROUP);
+        Some(Err(wal::Error::Corrupt(found))) => {
+            let log = found.groups_before_corruption().get(&CONTROL_GROUP);
             (found.genesis().cloned(), log.cloned())
         }
         Some(Err(error)) => {
@@ -209,7 +209,7 @@ fn newest_state(dirs: &Dirs, cluster: Option<ClusterId>, knobs: &Knobs) -> Resul
         };
         match verified {
             Ok(meta) => return Ok(State::of_snapshot(file.path, meta)),
-            Err(error) if error.is_file_damaged() => tracing::warn!(%error, "skipping a snapshot"),
+            Err(error) if error.is_file_corrupt() => tracing::warn!(%error, "skipping a snapshot"),
             Err(error) => return Err(error.to_string()),
         }
     }

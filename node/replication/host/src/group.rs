@@ -30,7 +30,7 @@ pub enum GroupResult {
     /// Entries from this one on cannot be read now: memory or file descriptors ran out.
     EntriesNotRead(Index),
     /// A read found corruption in the stored state of this generation.
-    StateDamaged(u64, String),
+    StateCorrupt(u64, String),
 }
 
 pub struct Group<M: StateMachine> {
@@ -247,7 +247,7 @@ impl<M: StateMachine> Group<M> {
                 }
                 self.files.on_fetched(fetched, now)
             }
-            GroupResult::StateDamaged(generation, found) => {
+            GroupResult::StateCorrupt(generation, found) => {
                 // A slow read may report on a state that a snapshot has replaced since.
                 if self.files.is_damage_of(generation) {
                     self.on_damage(host, &found);

@@ -16,7 +16,7 @@
 //! Replica.step ──▶ Send ─────▶ transport (a leader's entries overlap its own sync)
 //!              ──▶ Persist ──▶ LogWriter (thread "wal": append, sync) ──▶ Input::Persisted
 //!                                 ──▶ Send what waited for it
-//!              ──▶ Apply ────▶ Applier (thread "store") ──▶ Input::Applied ──▶ Answer
+//!              ──▶ Apply ────▶ Applier (thread "store") ──▶ Input::Applied ──▶ Response
 //!              ──▶ ReadsReady ──▶ (thread "read") ──▶ responses
 //! ```
 //!

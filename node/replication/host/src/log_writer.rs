@@ -103,7 +103,7 @@ pub struct LogWriter {
     /// warning to one.
     full_warned: bool,
     /// True if the last batch found no spare segment for when the current one is full.
-    bare: bool,
+    needs_spare: bool,
     after_mark: (Index, u64),
     /// True while a spare segment is being created.
     creating_spare: Arc<AtomicBool>,
@@ -133,7 +133,7 @@ impl LogWriter {
             paused_until: None,
             full_warned: false,
             // A log without segments may never be written to, so reserve no space for it yet.
-            bare: wal.stats().segments > 0,
+            needs_spare: wal.stats().segments > 0,
             after_mark: wal.bytes_after_mark(CONTROL_GROUP),
             creating_spare: Arc::default(),
             is_moving: Arc::default(),
@@ -302,7 +302,7 @@ impl LogWriter {
         match result {
             Ok(synced) => {
                 assert!(!self.has_failed, "the log has a gap before this batch");
-                self.bare = synced.needs_spare;
+                self.needs_spare = synced.needs_spare;
                 self.after_mark = synced.after_mark;
                 self.full_warned = false;
                 WriteResult::Done(merge_batch(batch, synced.took))
@@ -408,7 +408,7 @@ impl LogWriter {
     /// True if there is no spare segment and none is being created: call
     /// [`LogWriter::create_spare`].
     pub fn needs_spare_segment(&self) -> bool {
-        self.bare && !self.creating_spare.load(Ordering::Relaxed)
+        self.needs_spare && !self.creating_spare.load(Ordering::Relaxed)
     }
 
     /// Creates a spare segment; fills and syncs it on an I/O thread of its own, so that no append
@@ -417,7 +417,7 @@ impl LogWriter {
     pub fn create_spare(&mut self) -> BoxFuture<'static, ()> {
         self.creating_spare.store(true, Ordering::Relaxed);
         // Until the next batch reports otherwise.
-        self.bare = false;
+        self.needs_spare = false;
         let (wal, preparing) = (Arc::clone(&self.wal), Arc::clone(&self.creating_spare));
         let (io_thread, spare_thread) = (self.io_thread.clone(), self.spare_thread.clone());
         Box::pin(async move {

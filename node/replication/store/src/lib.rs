@@ -18,7 +18,7 @@
 //!   and loads the newest snapshot and the log into it.
 //! - **Damage cannot end the node at every start.** A store that several starts did not verify, for
 //!   example because reading it panics, is not opened again. Neither is one after
-//!   [`Store::mark_damaged`].
+//!   [`Store::mark_corrupt`].
 //! - **A shortage is not damage.** If disk space, memory or file descriptors run out, the result is
 //!   [`Error::Shortage`]: nothing changed, and the caller tries again later.
 //! - **Memory is bounded.** The owner runs a [`Flush`] on an I/O thread when a table is full. If
@@ -120,9 +120,9 @@ pub enum Error {
 }
 
 impl Error {
-    /// True if the store is damaged: call [`Store::mark_damaged`].
-    pub fn is_damage(&self) -> bool {
-        matches!(self, Error::State(error) if error.is_damage())
+    /// True if the store is damaged: call [`Store::mark_corrupt`].
+    pub fn is_corruption(&self) -> bool {
+        matches!(self, Error::State(error) if error.is_corruption())
     }
 
     /// True if disk space, memory or file descriptors ran out: try again later.
@@ -435,7 +435,7 @@ impl Store {
     }
 
     /// Makes the store unusable for later starts. Later writes stay in memory.
-    pub fn mark_damaged(&self) -> Result<(), Error> {
+    pub fn mark_corrupt(&self) -> Result<(), Error> {
         let given_up = self.layers.give_up();
         given_up.map_err(|error| Error::io("remove the marker of", &error))
     }
@@ -505,7 +505,7 @@ pub struct Verification {
 }
 
 impl Verification {
-    /// If the error is damage, the store must not be used: call [`Store::mark_damaged`]. Otherwise
+    /// If the error is damage, the store must not be used: call [`Store::mark_corrupt`]. Otherwise
     /// run it again later.
     pub fn run(&self) -> Result<(), base::view::Error> {
         let applied = base::view::applied(&self.view)?;

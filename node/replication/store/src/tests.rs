@@ -323,8 +323,8 @@ fn a_large_store_is_verified_after_it_was_opened() {
     };
     let store = Store::open(dir.path(), &later).unwrap();
     let damage = store.verification().unwrap().run().unwrap_err();
-    assert!(damage.is_damage());
-    store.mark_damaged().unwrap();
+    assert!(damage.is_corruption());
+    store.mark_corrupt().unwrap();
     drop(store);
     assert_unusable(dir.path(), "marked as damaged");
 }
@@ -619,14 +619,14 @@ fn stores_and_views_can_move_between_threads() {
 fn a_shortage_is_told_from_damage_in_fjall_errors() {
     let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
     let error = Error::fjall("write to", &fjall::Error::Io(full));
-    assert!(matches!(error, Error::Shortage { .. }) && !error.is_damage());
+    assert!(matches!(error, Error::Shortage { .. }) && !error.is_corruption());
     let open_files = std::io::Error::from(rustix::io::Errno::MFILE);
     let error = Error::fjall("write to", &fjall::Error::Io(open_files));
     assert!(matches!(error, Error::Shortage { .. }));
     let error = Error::fjall("write to", &fjall::Error::Poisoned);
-    assert!(matches!(error, Error::Failed { .. }) && !error.is_damage());
+    assert!(matches!(error, Error::Failed { .. }) && !error.is_corruption());
     let bad_sector = std::io::Error::from(rustix::io::Errno::IO);
-    assert!(Error::fjall("write to", &fjall::Error::Io(bad_sector)).is_damage());
+    assert!(Error::fjall("write to", &fjall::Error::Io(bad_sector)).is_corruption());
 }
 
 #[test]

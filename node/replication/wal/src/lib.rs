@@ -4,7 +4,7 @@
 //! # Guarantees
 //!
 //! After [`Wal::sync`] returned, [`Wal::open`] returns every batch so far, whole and in order, or
-//! fails with [`Error::Damaged`] if it cannot prove that. A batch that was not synced is recovered
+//! fails with [`Error::Corrupt`] if it cannot prove that. A batch that was not synced is recovered
 //! whole or not at all. Records that were trimmed, truncated or overwritten never come back. The
 //! format is described in `docs/internals/formats/wal-v1.md`.
 //!
@@ -43,7 +43,7 @@
 //!
 //! A torn tail is overwritten with zeros and synced before anything is written after it. Its batch
 //! numbers can then be reused, because no sectors are left that could be mistaken for the new
-//! batch. A corrupt log is never changed: `open` returns an error with a [`DamagedLog`] and no
+//! batch. A corrupt log is never changed: `open` returns an error with a [`CorruptLog`] and no
 //! `Wal`, so a node cannot vote or acknowledge writes based on it. The node moves the directory
 //! away and rejoins as a learner under a new incarnation.
 //!
@@ -160,7 +160,7 @@ pub struct Batch(pub u64);
 
 /// The first corruption found in a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
+pub struct Corruption {
     /// Segment number; zero for the anchor.
     pub segment: u64,
     /// Offset in the segment file, bytes.
@@ -169,7 +169,7 @@ pub struct Damage {
     pub detail: String,
 }
 
-impl fmt::Display for Damage {
+impl fmt::Display for Corruption {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (segment, offset) = (self.segment, self.offset);
         write!(out, "segment {segment}, offset {offset}: {}", self.detail)
@@ -192,7 +192,7 @@ pub enum RecoveryStatus {
         sectors_total: u32,
     },
     /// Synced data is missing or changed.
-    Damaged(Damage),
+    Corrupt(Corruption),
 }
 
 impl fmt::Display for RecoveryStatus {
@@ -207,7 +207,7 @@ impl fmt::Display for RecoveryStatus {
                 out,
                 "torn tail: batch {batch} has {sectors_seen} of {of} sectors; it was never acknowledged"
             ),
-            RecoveryStatus::Damaged(damage) => write!(out, "corrupt: {damage}"),
+            RecoveryStatus::Corrupt(damage) => write!(out, "corrupt: {damage}"),
         }
     }
 }
@@ -215,21 +215,21 @@ impl fmt::Display for RecoveryStatus {
 /// The readable part of a corrupt log. It shows which node this was, and must not be used to take
 /// part in the cluster. So it is deliberately neither a [`Recovered`] nor convertible into one.
 #[derive(Clone, PartialEq, Eq)]
-pub struct DamagedLog {
-    pub damage: Damage,
+pub struct CorruptLog {
+    pub damage: Corruption,
     genesis: Option<Genesis>,
     groups: BTreeMap<GroupId, GroupLog>,
 }
 
-impl fmt::Debug for DamagedLog {
+impl fmt::Debug for CorruptLog {
     /// Without the entries, which would flood the logs.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let groups = self.groups.len();
-        write!(out, "DamagedLog({}; {groups} groups readable)", self.damage)
+        write!(out, "CorruptLog({}; {groups} groups readable)", self.damage)
     }
 }
 
-impl DamagedLog {
+impl CorruptLog {
     /// The genesis record, if it was readable. The node must not vote again under this identity.
     pub fn genesis(&self) -> Option<&Genesis> {
         self.genesis.as_ref()
@@ -237,7 +237,7 @@ impl DamagedLog {
 
     /// The groups, up to the corruption. Hard states written after it are unknown, so no vote and
     /// no acknowledgement may be based on these.
-    pub fn groups_before_damage(&self) -> &BTreeMap<GroupId, GroupLog> {
+    pub fn groups_before_corruption(&self) -> &BTreeMap<GroupId, GroupLog> {
         &self.groups
     }
 }
@@ -247,7 +247,7 @@ impl DamagedLog {
 pub enum Error {
     /// Synced data is missing or changed. Call [`quarantine`] and rejoin under a new incarnation.
     #[error("the log is corrupt: {}", .0.damage)]
-    Damaged(Box<DamagedLog>),
+    Corrupt(Box<CorruptLog>),
     /// A newer version of Seaworthy wrote the log: use that version. Nothing was changed.
     #[error(
         "{file} has format version {version}, but this binary reads only up to {}: run the newer \

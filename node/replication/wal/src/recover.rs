@@ -18,7 +18,7 @@ use super::scan::{BatchLocation, Position, Scan, scan};
 use super::sector::{SECTOR, Sector, classify};
 use super::segment::{self, Prepared, Segment, TEMPORARY_SUFFIX};
 use super::tail::{SkippedEntry, Tail};
-use super::{Damage, DamagedLog, Error, Options, RecoveryStatus, Wal};
+use super::{Corruption, CorruptLog, Error, Options, RecoveryStatus, Wal};
 use base::types::{GroupId, Index};
 use std::collections::VecDeque;
 use std::collections::btree_map::{BTreeMap, Entry};
@@ -46,7 +46,7 @@ pub struct Recovered {
     pub groups: BTreeMap<GroupId, GroupLog>,
     /// After [`Wal::open_with_tail`], the entries of its group right before those in `groups`.
     pub skipped: Vec<SkippedEntry>,
-    /// `Clean` or `TornTail`. A corrupt log is reported as [`Error::Damaged`].
+    /// `Clean` or `TornTail`. A corrupt log is reported as [`Error::Corrupt`].
     pub verdict: RecoveryStatus,
     /// Number of live segments.
     pub segments: usize,
@@ -122,7 +122,7 @@ impl GroupLog {
 
 impl Wal {
     /// Opens the log in `path`, or creates one. A corrupt log is left unchanged and reported as
-    /// [`Error::Damaged`]. No [`Wal`] exists for it, so nothing can be written to it.
+    /// [`Error::Corrupt`]. No [`Wal`] exists for it, so nothing can be written to it.
     pub fn open(path: &Path, options: Options) -> Result<(Wal, Recovered), Error> {
         Wal::open_with_tail(path, options, GroupId(0), u64::MAX)
     }
@@ -165,11 +165,11 @@ impl Wal {
 /// Passes an intact log through, and turns a corrupt one into an error that holds what is readable.
 fn check_damage(found: Scan, replay: &mut Replay) -> Result<Scan, Error> {
     let damage = match &found.verdict {
-        RecoveryStatus::Damaged(damage) => damage.clone(),
+        RecoveryStatus::Corrupt(damage) => damage.clone(),
         // Every batch can be intact while a group still lacks entries that it needs.
         _ => match replay.retention.check_gaps() {
             Ok(()) => return Ok(found),
-            Err(detail) => Damage {
+            Err(detail) => Corruption {
                 segment: found.end.segment,
                 offset: found.end.offset(),
                 detail,
@@ -178,7 +178,7 @@ fn check_damage(found: Scan, replay: &mut Replay) -> Result<Scan, Error> {
     };
     let genesis = replay.genesis.take();
     let groups = std::mem::take(&mut replay.groups);
-    Err(Error::Damaged(Box::new(DamagedLog {
+    Err(Error::Corrupt(Box::new(CorruptLog {
         damage,
         genesis,
         groups,
@@ -187,7 +187,7 @@ fn check_damage(found: Scan, replay: &mut Replay) -> Result<Scan, Error> {
 
 fn repair(dir: Dir, options: Options, found: &Scan, live: Retention) -> io::Result<Wal> {
     // A corrupt log is evidence, and a repair would make it look intact.
-    assert!(!matches!(found.verdict, RecoveryStatus::Damaged(_)));
+    assert!(!matches!(found.verdict, RecoveryStatus::Corrupt(_)));
     repair_files(&dir, found)?;
     let anchor = match found.claim {
         Some(claim) => Anchor::open(&dir, claim)?,

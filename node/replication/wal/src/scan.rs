@@ -13,7 +13,7 @@ use super::anchor::{AnchorFile, Claim};
 use super::disk::Dir;
 use super::record::{self, Record};
 use super::sector::{Header, SECTOR, Sector, classify};
-use super::{Damage, Error, RecoveryStatus, anchor, segment};
+use super::{Corruption, Error, RecoveryStatus, anchor, segment};
 use base::disk_error::is_unreadable;
 use std::collections::BTreeMap;
 
@@ -200,7 +200,7 @@ struct Scanner<'a> {
     orphans: Vec<OrphanSector>,
     /// Sectors with a wrong checksum, or with the number of a later segment.
     bad: Vec<Position>,
-    damage: Option<Damage>,
+    damage: Option<Corruption>,
 }
 
 impl<'a> Scanner<'a> {
@@ -229,7 +229,7 @@ impl<'a> Scanner<'a> {
 
     /// Records a corruption. Only the first is kept, because later ones may be its consequences.
     fn damage(&mut self, at: Position, detail: &str) {
-        self.damage.get_or_insert_with(|| Damage {
+        self.damage.get_or_insert_with(|| Corruption {
             segment: at.segment,
             offset: at.offset(),
             detail: detail.to_owned(),
@@ -500,7 +500,7 @@ impl<'a> Scanner<'a> {
 
     fn verdict(&mut self, last_batch: u64) -> RecoveryStatus {
         if let Some(damage) = self.damage.take() {
-            return RecoveryStatus::Damaged(damage);
+            return RecoveryStatus::Corrupt(damage);
         }
         if self.orphans.is_empty() {
             return RecoveryStatus::Clean;

@@ -335,7 +335,7 @@ impl Broker for ClusterBroker {
                     return Err(ErrorCode::NotLeaderOrFollower);
                 }
                 if let Err(damage) = checked {
-                    self.shared.report_damage(led.group, &damage).await;
+                    self.shared.report_corruption(led.group, &damage).await;
                     return Err(ErrorCode::KafkaStorageError);
                 }
                 if isolation == Isolation::ReadUncommitted {

@@ -24,8 +24,8 @@ use stream_log::compaction::{Compacted, Pass, Plan, Step};
 use stream_log::{Error, Replacement, StreamLog};
 use tokio::sync::oneshot;
 
-/// Replicas look for work so many times between two decisions of a leader.
-const LOOKS: u32 = 8;
+/// How often replicas poll for work between two compaction decisions of a leader.
+const POLLS_PER_INTERVAL: u32 = 8;
 /// The state machine is asked to take a segment so many times, with this pause.
 const HANDOVER_ATTEMPTS: u32 = 10;
 const HANDOVER_PAUSE: Duration = Duration::from_secs(1);
@@ -70,7 +70,7 @@ impl Compactor {
         // When a pass has failed. The next one waits for an interval.
         let mut failed: BTreeMap<GroupId, Instant> = BTreeMap::new();
         loop {
-            clock.sleep(interval / LOOKS).await;
+            clock.sleep(interval / POLLS_PER_INTERVAL).await;
             if clock.now().since(decided) >= interval {
                 decided = clock.now();
                 self.decide_all().await;
@@ -97,7 +97,7 @@ impl Compactor {
             };
             for group in &topic.partitions {
                 if let Err(Stopped::Unreadable(error)) = self.decide(*group, &settings).await {
-                    self.shared.report_damage(*group, &error).await;
+                    self.shared.report_corruption(*group, &error).await;
                 }
             }
         }
@@ -117,7 +117,7 @@ impl Compactor {
         if let Some(next) = self.thread.run(job).await??
             && let Err(code) = self.shared.propose_to(group, Op::Compact(next)).await
         {
-            tracing::debug!(%group, ?code, "a partition is not compacted for now");
+            tracing::debug!(%group, ?code, "partition compaction is postponed");
         }
         Ok(())
     }
@@ -202,10 +202,10 @@ impl Compactor {
             _ if !open.is_some_and(|open| Arc::ptr_eq(&open, local)) => {}
             Stopped::Interrupted => {}
             Stopped::Unreadable(error) => {
-                self.shared.report_damage(group, &error).await;
+                self.shared.report_corruption(group, &error).await;
             }
             Stopped::NotWritten(error) => {
-                tracing::warn!(%group, %error, "a partition cannot be compacted now");
+                tracing::warn!(%group, %error, "cannot compact a partition; will retry");
             }
         }
     }
@@ -252,6 +252,14 @@ fn next_compaction(
             next.end = end;
         }
     }
+    assert!(
+        next.end >= wanted.end && next.tombstones_end >= wanted.tombstones_end,
+        "compaction never goes back"
+    );
+    assert!(
+        next.end <= stable.max(wanted.end),
+        "compaction does not advance past the stable offset"
+    );
     Ok((next != wanted).then_some(next))
 }
 

@@ -13,7 +13,7 @@ pub(crate) fn check(partition: &Partition, batches: &[u8]) -> Result<(), String>
         let (offset, epoch) = (header.next_offset() - 1, header.leader_epoch);
         if !is_part && !partition.may_have_epoch(offset, epoch) {
             return Err(format!(
-                "the batch with offset {offset} is damaged: its leader epoch is not {epoch}"
+                "the batch with offset {offset} is corrupt: its leader epoch is not {epoch}"
             ));
         }
     }
@@ -51,7 +51,7 @@ mod tests {
         bytes[15] ^= 1;
         std::fs::write(&segment, bytes).unwrap();
         match Machine::write(&view, &target(dir.path())) {
-            Err(snapshot::Error::State(error)) => assert!(error.is_damage(), "{error}"),
+            Err(snapshot::Error::State(error)) => assert!(error.is_corruption(), "{error}"),
             other => panic!("{other:?}"),
         }
     }

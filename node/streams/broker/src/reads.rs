@@ -164,7 +164,7 @@ impl Reads {
                 let TopicPartition { topic, partition } = place;
                 tracing::error!("reading partition {partition} of topic {topic}: {error}");
             }
-            Err(error) => self.shared.report_damage(group, &error).await,
+            Err(error) => self.shared.report_corruption(group, &error).await,
         }
         Err(ErrorCode::KafkaStorageError)
     }

@@ -37,11 +37,11 @@ async fn step(shared: &Shared, thread: &IoThread, group: GroupId) -> Option<()> 
             scrubbed.bytes
         }
         Err(error @ Error::Full(_)) => {
-            tracing::warn!(%group, %error, "the scrubber skips a segment");
+            tracing::warn!(%group, %error, "the scrubber skipped a segment");
             PIECE_BYTES
         }
         Err(error) => {
-            shared.report_damage(group, &error).await;
+            shared.report_corruption(group, &error).await;
             PIECE_BYTES
         }
     };

@@ -162,7 +162,7 @@ impl Shared {
 
     /// Reports that the records of a partition cannot be read. If there is another replica, this
     /// one gets them from there.
-    pub(crate) async fn report_damage(&self, group: GroupId, error: &(impl Display + Sync)) {
+    pub(crate) async fn report_corruption(&self, group: GroupId, error: &(impl Display + Sync)) {
         let view = self.control.view();
         let partition = view.streams().partitions.get(&group);
         // The files of a partition that has left this node are being removed.
@@ -175,7 +175,7 @@ impl Shared {
         tracing::error!("reading partition {number} of topic {topic}: {error}");
         self.metrics.stream_damage.increment(1);
         self.metrics.report_corruption("a segment of a topic");
-        drop(self.groups.report_damage(group, error.to_string()).await); // The node is stopping.
+        drop(self.groups.report_corruption(group, error.to_string()).await); // The node is stopping.
     }
 
     /// Proposes a command now. The order of the calls is the order in the log.

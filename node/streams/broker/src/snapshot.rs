@@ -386,7 +386,7 @@ pub(crate) mod tests {
         let removed = partition::Op::AdvanceStart(AdvanceStart { offset: 10 });
         apply(&mut machine, 20, removed);
         match Machine::write(&view, &target(dir.path())) {
-            Err(snapshot::Error::State(error)) => assert!(!error.is_damage(), "{error}"),
+            Err(snapshot::Error::State(error)) => assert!(!error.is_corruption(), "{error}"),
             other => panic!("{other:?}"),
         }
         assert!(lock(&view.local.log).is_some());

@@ -61,7 +61,7 @@ impl ClusterBroker {
                 Err(stream_log::Error::OutOfRange { .. }) => return Some(RecordsDigest::Gone),
                 Err(stream_log::Error::Full(_)) => return None,
                 Err(error) => {
-                    self.shared.report_damage(group, &error).await;
+                    self.shared.report_corruption(group, &error).await;
                     return Some(RecordsDigest::Damaged(error.to_string()));
                 }
             }

@@ -341,7 +341,7 @@ impl StateMachine for Machine {
         };
         let (meta, state) = match checkpoint::read_snapshot(file) {
             Ok(read) => read,
-            Err(error) if error.is_file_damaged() => return Err(error.to_string()),
+            Err(error) if error.is_file_corrupt() => return Err(error.to_string()),
             Err(error) => return Ok(shortage(error.to_string())),
         };
         let (index, covered) = (state.index, self.covered());

@@ -136,7 +136,7 @@ fn recover_identity(dirs: &Dirs, name: &str, knobs: &Knobs) -> Result<Option<Inc
     }
     let genesis = match wal::Wal::open(&dirs.groups_log, wal_options(knobs)) {
         Ok((_, recovered)) => recovered.genesis,
-        Err(wal::Error::Damaged(_)) => None,
+        Err(wal::Error::Corrupt(_)) => None,
         Err(error) => return Err(error.to_string()),
     };
     if let Some(genesis) = &genesis {

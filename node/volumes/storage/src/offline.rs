@@ -44,7 +44,7 @@ pub fn recover(dir: &Path, group: GroupId, out: &Path) -> Result<(Recovered, boo
     let opened = wal::Wal::open(&dirs.groups_log, wal_options(&Knobs::default()));
     let (logs, is_log_corrupt) = match &opened {
         Ok((_, stored)) => (&stored.groups, false),
-        Err(wal::Error::Damaged(damaged)) => (damaged.groups_before_damage(), true),
+        Err(wal::Error::Corrupt(damaged)) => (damaged.groups_before_corruption(), true),
         Err(error) => return Err(unusable(&error.to_string())),
     };
     let log = logs.get(&group);

@@ -21,7 +21,7 @@ pub(crate) async fn run(dir: &str, output: Output) -> Result<Exit, Error> {
     };
     os::print(&text).map_err(|_| Error::OutputClosed)?;
     match found.verdict {
-        RecoveryStatus::Damaged(_) => Ok(Exit::CheckFailed),
+        RecoveryStatus::Corrupt(_) => Ok(Exit::CheckFailed),
         RecoveryStatus::Clean | RecoveryStatus::TornTail { .. } => Ok(Exit::Ok),
     }
 }
@@ -102,7 +102,7 @@ fn as_json(path: &Path, found: &Inspection) -> String {
     let (damaged, torn) = match &found.verdict {
         RecoveryStatus::Clean => (false, false),
         RecoveryStatus::TornTail { .. } => (false, true),
-        RecoveryStatus::Damaged(_) => (true, false),
+        RecoveryStatus::Corrupt(_) => (true, false),
     };
     let whole = serde_json::json!({
         "path": path.display().to_string(),

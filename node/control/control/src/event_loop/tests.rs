@@ -323,7 +323,7 @@ async fn a_member_that_ends_answers_all_requests_and_only_reads_have_a_known_out
             let groups = node.groups.clone();
             node.answer(groups.remove(GROUP)).await.unwrap();
         } else {
-            node.deliver(GroupEvent::Call(GroupCall::Damaged("a test".to_owned())));
+            node.deliver(GroupEvent::Call(GroupCall::Corrupt("a test".to_owned())));
         }
         let command = command.try_recv().unwrap().unwrap_err();
         assert_eq!((command.code, command.outcome_unknown), (code, true));
@@ -344,7 +344,7 @@ async fn a_leader_that_has_failed_does_not_become_quiet_when_its_transfers_are_l
     }
     node.deliver(GroupEvent::SendCommit);
     node.settle().await;
-    node.deliver(GroupEvent::Call(GroupCall::Damaged("a test".to_owned())));
+    node.deliver(GroupEvent::Call(GroupCall::Corrupt("a test".to_owned())));
     let tick = node.inner.host.shared.config.profile.timing().tick;
     // Only a leader that is awake notices that nobody responds. Then it has a role again.
     for responders in [&[2, 3][..], &[]] {

@@ -195,9 +195,9 @@ impl ControlState {
 
     /// The words for an error, which ends the node. The next start must not use a damaged store.
     fn describe(&self, error: &store::Error) -> String {
-        if error.is_damage()
+        if error.is_corruption()
             && let Some(store) = self.store()
-            && let Err(error) = store.mark_damaged()
+            && let Err(error) = store.mark_corrupt()
         {
             tracing::warn!(%error, "the next start may use the damaged store again");
         }

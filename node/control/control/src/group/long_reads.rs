@@ -50,7 +50,7 @@ impl DamageReporter {
     /// Checks the result of a read.
     pub(super) fn check<T>(&self, found: &Result<T, ReadError>) {
         if let Err(ReadError::State(error)) = found
-            && error.is_damage()
+            && error.is_corruption()
         {
             // If the queue is full, the next read reports the damage.
             self.results.try_send(self.result(error)).ok();
@@ -64,7 +64,7 @@ impl DamageReporter {
     }
 
     fn result(&self, error: &base::view::Error) -> TaskResult {
-        let damaged = GroupResult::StateDamaged(self.generation, error.to_string());
+        let damaged = GroupResult::StateCorrupt(self.generation, error.to_string());
         TaskResult::Group(self.group, damaged)
     }
 }
@@ -165,7 +165,7 @@ impl Control {
             loop {
                 let job = Arc::clone(&verification);
                 match thread.run(move || job.run()).await {
-                    Ok(Err(error)) if error.is_damage() => return reporter.report(error).await,
+                    Ok(Err(error)) if error.is_corruption() => return reporter.report(error).await,
                     Ok(Err(error)) => {
                         tracing::warn!(%error, "the store cannot be verified now; retrying");
                         clock.sleep(VERIFY_RETRY_PAUSE).await;

@@ -41,7 +41,7 @@ use members::Members;
 use prost::Message as _;
 use removal::Refusals;
 use replica::raft::Core;
-use replica::{Answer, DiskReport, Effect, Input, Notice, RequestId};
+use replica::{Response, DiskReport, Effect, Input, Notice, RequestId};
 use requests::{PendingRequest, Requests};
 
 use rt::{Event, Instant, Reply};
@@ -172,17 +172,17 @@ impl Control {
                     responder.fail(error);
                 }
             }
-            Notice::Answer(request, answer) => {
+            Notice::Response(request, answer) => {
                 let Some(responder) = self.requests.responders.take(request) else {
                     return;
                 };
                 match answer {
-                    Answer::Applied { outcome, took } => {
+                    Response::Applied { outcome, took } => {
                         responder.respond_with_outcome(outcome);
                         host.shared.metrics.observe_commit(took);
                     }
-                    Answer::Confirmed => responder.succeed(),
-                    Answer::Failed(failure) => {
+                    Response::Confirmed => responder.succeed(),
+                    Response::Failed(failure) => {
                         responder.fail(failure_error(failure, self.leader_info()));
                     }
                 }
@@ -364,7 +364,7 @@ impl Control {
     pub(crate) fn fail_all(&mut self, host: &Host, error: &Error) {
         for effect in self.group.replica.step(Input::FailRequests, host.now()) {
             match effect {
-                Effect::Notify(Notice::Answer(request, _)) => {
+                Effect::Notify(Notice::Response(request, _)) => {
                     if let Some(responder) = self.requests.responders.take(request) {
                         responder.fail(error.clone().with_unknown_outcome());
                     }
@@ -403,11 +403,11 @@ impl Control {
 
     /// After a failure: if the store was found damaged, the next start rebuilds it.
     pub(crate) async fn give_up_damaged_store(&mut self) {
-        if !self.group.files.is_state_damaged() {
+        if !self.group.files.is_state_corrupt() {
             return;
         }
         let machine = self.group.applier.machine();
-        let mark = move || lock(&machine).store().map_or(Ok(()), Store::mark_damaged);
+        let mark = move || lock(&machine).store().map_or(Ok(()), Store::mark_corrupt);
         if let Ok(Err(error)) = self.reads.threads.keys.run(mark).await {
             tracing::warn!(%error, "the next start may use the damaged store again");
         }

@@ -75,7 +75,7 @@ impl Control {
                 reporter.check(&checked);
                 match checked {
                     Ok(()) => Ok(None),
-                    Err(ReadError::State(error)) if error.is_damage() => {
+                    Err(ReadError::State(error)) if error.is_corruption() => {
                         Ok(Some(error.to_string()))
                     }
                     Err(error) => Err(Error::from(error)),
@@ -127,6 +127,6 @@ mod tests {
         assert!(check_records(&memory).is_ok());
         // The record of the first member stays behind.
         memory.write(&genesis(2));
-        assert!(check_records(&memory).unwrap_err().is_damage());
+        assert!(check_records(&memory).unwrap_err().is_corruption());
     }
 }

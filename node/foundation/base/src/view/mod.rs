@@ -90,7 +90,7 @@ impl Error {
     }
 
     /// True if the store itself is broken. The next start rebuilds it.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         matches!(self, Error::Unreadable { .. } | Error::Corrupt { .. })
     }
 

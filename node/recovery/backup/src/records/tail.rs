@@ -167,7 +167,7 @@ impl Catalog {
         let (mut reading, mut catalog) = (reading.buffered(DOWNLOADS_MAX), Catalog::default());
         while let Some((part, contents)) = reading.next().await {
             let contents = match contents {
-                Err(error @ Error::Damaged { .. }) => {
+                Err(error @ Error::Corrupt { .. }) => {
                     catalog.damage = Some(error.to_string());
                     continue;
                 }

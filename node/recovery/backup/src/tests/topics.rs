@@ -209,7 +209,7 @@ async fn the_archive_continues_a_backup_up_to_its_last_complete_cut() {
             .insert(name.clone(), bytes.into());
         assert!(matches!(
             restore(Some(25)).await,
-            Ok((22, true)) | Err(Error::Damaged { .. })
+            Ok((22, true)) | Err(Error::Corrupt { .. })
         ));
     }
     world.objects.lock().unwrap().remove(name);

@@ -110,7 +110,7 @@ pub async fn verify(repository: &Repository, name: Option<String>) -> Result<Ver
             manifest: Box::new(manifest),
             bytes: object.bytes,
         }),
-        Err(error @ (backup::Error::Damaged { .. } | backup::Error::OtherFormat(_))) => {
+        Err(error @ (backup::Error::Corrupt { .. } | backup::Error::OtherFormat(_))) => {
             let name = object.name;
             Ok(Verified::Unreadable { name, error })
         }

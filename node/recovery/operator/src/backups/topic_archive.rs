@@ -113,7 +113,7 @@ impl<'a> TopicArchiver<'a> {
             .map_err(local)?;
         match topics.add_archive(&newest, Until::default(), None).await {
             // It begins at the backup.
-            Ok(()) | Err(backup::Error::Damaged { .. }) => {}
+            Ok(()) | Err(backup::Error::Corrupt { .. }) => {}
             Err(error) => return Err(local(error).into()),
         }
         for stored in &topics.partitions {

@@ -426,7 +426,7 @@ pub(crate) async fn verify(storage: &Storage, manifest: &Manifest) -> Result<Vec
     let mut topics = StoredTopics::list(storage, manifest).await.map_err(local)?;
     let mut own = topics.clone();
     let mut damaged = match topics.add_archive(manifest, Until::default(), None).await {
-        Err(error @ backup::Error::Damaged { .. }) => vec![error.to_string()],
+        Err(error @ backup::Error::Corrupt { .. }) => vec![error.to_string()],
         added => added.map(|()| Vec::new()).map_err(local)?,
     };
     // A restore that ends earlier needs the partitions that the archive has replaced.
@@ -453,7 +453,7 @@ pub(super) async fn find_damage(topics: &StoredTopics) -> Result<Vec<String>, Er
             match reader.next_part().await {
                 Ok(Some(_)) => continue,
                 Ok(None) => {}
-                Err(error @ backup::Error::Damaged { .. }) => damaged.push(error.to_string()),
+                Err(error @ backup::Error::Corrupt { .. }) => damaged.push(error.to_string()),
                 Err(error) => return Err(local(error)),
             }
             break;

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use replica::raft::core::Progress;
 use replica::state_machine::StateMachine;
-use replica::{Answer, Effect, Input, Notice, Replica};
+use replica::{Response, Effect, Input, Notice, Replica};
 use rt::{Instant, IoThread, Reply};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -233,7 +233,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
                     requester.fail(refusal(&error));
                 }
             }
-            Notice::Answer(request, answer) => {
+            Notice::Response(request, answer) => {
                 if let Some(requester) = self.requesters.take(request) {
                     respond(requester, answer);
                 }
@@ -314,7 +314,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
             GroupCall::Campaign => Input::Campaign,
             GroupCall::ForceSoleVoter(after) => Input::ForceSoleVoter(after),
             GroupCall::Save => return self.save(),
-            GroupCall::Damaged(found) => {
+            GroupCall::Corrupt(found) => {
                 self.group.on_damage(host, &found);
                 return self.check_failure(host);
             }
@@ -717,14 +717,14 @@ fn refusal(error: &replica::raft::core::Error) -> Error {
 }
 
 /// Passes the answer to a proposal to its requester.
-fn respond(requester: Requester, answer: Answer<Bytes>) {
+fn respond(requester: Requester, answer: Response<Bytes>) {
     // A read has no entry, and only a change of the members waits for a confirmation.
     debug_assert!(!matches!(requester, Requester::Read(_)));
-    debug_assert!(answer != Answer::Confirmed || matches!(requester, Requester::Change(_)));
+    debug_assert!(answer != Response::Confirmed || matches!(requester, Requester::Change(_)));
     let outcome = match answer {
-        Answer::Applied { outcome, .. } => outcome,
-        Answer::Confirmed => None,
-        Answer::Failed(failure) => return requester.fail(failure_error(failure, None)),
+        Response::Applied { outcome, .. } => outcome,
+        Response::Confirmed => None,
+        Response::Failed(failure) => return requester.fail(failure_error(failure, None)),
     };
     match requester {
         Requester::Command(reply) => drop(reply.send(Ok(outcome.unwrap_or_default()))),

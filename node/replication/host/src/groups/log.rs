@@ -323,7 +323,7 @@ fn open(place: &LogLocation) -> Result<OpenedLog, NotOpened> {
     let path = &dirs.groups_log;
     let failed = |error: std::io::Error| NotOpened::Failed(format!("{}: {error}", path.display()));
     let unusable = |error: wal::Error| match error {
-        wal::Error::Damaged(damaged) => {
+        wal::Error::Corrupt(damaged) => {
             NotOpened::Lost(format!("it is corrupt: {}", damaged.damage))
         }
         error => NotOpened::Failed(error.to_string()),
@@ -334,7 +334,7 @@ fn open(place: &LogLocation) -> Result<OpenedLog, NotOpened> {
     // moved aside: it may have the only copy of records.
     let may_have_voted = file.is_some_and(|file| file.may_have_had_groups(me.incarnation));
     let mut opened = Wal::open(path, *options);
-    if !may_have_voted && matches!(opened, Err(wal::Error::Damaged(_))) {
+    if !may_have_voted && matches!(opened, Err(wal::Error::Corrupt(_))) {
         wal::quarantine(path).map_err(unusable)?;
         opened = Wal::open(path, *options);
     }

@@ -88,7 +88,7 @@ pub enum GroupCall {
     /// Lets the state machine save its state.
     Save,
     /// A read has found the state damaged.
-    Damaged(String),
+    Corrupt(String),
     Status(Reply<GroupStatus>),
 }
 
@@ -105,7 +105,7 @@ impl GroupCall {
             | GroupCall::Campaign
             | GroupCall::ForceSoleVoter(_)
             | GroupCall::Save
-            | GroupCall::Damaged(_) => {}
+            | GroupCall::Corrupt(_) => {}
             GroupCall::Status(reply) => drop(reply.send(Err(error))),
         }
     }
@@ -441,8 +441,8 @@ impl Groups {
 
     /// Reports that a read has found the state of `group` damaged. If another member has it, this
     /// one gets it from there.
-    pub async fn report_damage(&self, group: GroupId, found: String) -> Result<(), Error> {
-        self.tell(group, GroupCall::Damaged(found)).await
+    pub async fn report_corruption(&self, group: GroupId, found: String) -> Result<(), Error> {
+        self.tell(group, GroupCall::Corrupt(found)).await
     }
 
     /// Tells a group that `node` is silent. The host reports that once; a group that became quiet

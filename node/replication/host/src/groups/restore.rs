@@ -201,7 +201,7 @@ fn install_newest<M: StateMachine>(
                 }
                 return Ok(Some(((meta.index, meta.term), meta.conf.clone())));
             }
-            Err(error) if error.is_file_damaged() => {
+            Err(error) if error.is_file_corrupt() => {
                 tracing::warn!(%error, "a snapshot is corrupt and was skipped");
             }
             Err(error) => return Err(error.to_string()),

@@ -106,7 +106,7 @@ pub struct SnapshotFiles {
     /// Generation of the state that the snapshot is taken from.
     taken_from: u64,
     /// True if the current state was found damaged.
-    is_state_damaged: bool,
+    is_state_corrupt: bool,
     /// True from the loss of the state until a snapshot has replaced it.
     is_state_lost: bool,
     /// Why the last snapshot could not be written or fetched, and the time.
@@ -145,14 +145,14 @@ impl SnapshotFiles {
     /// earlier generation, whose files are removed.
     pub(crate) fn is_damage_of(&mut self, generation: u64) -> bool {
         let is_current = self.replacements_started == self.replacements_completed && generation == self.generation();
-        self.is_state_damaged |= is_current;
+        self.is_state_corrupt |= is_current;
         is_current
     }
 
     /// The damage because of which a snapshot could not be taken, if the state is damaged.
     pub(crate) fn state_damage(&mut self, error: &snapshot::Error) -> Option<String> {
         match error {
-            snapshot::Error::State(error) if error.is_damage() => self
+            snapshot::Error::State(error) if error.is_corruption() => self
                 .is_damage_of(self.taken_from)
                 .then(|| error.to_string()),
             _ => None,
@@ -160,8 +160,8 @@ impl SnapshotFiles {
     }
 
     /// Whether the node ends because its state was found damaged.
-    pub fn is_state_damaged(&self) -> bool {
-        self.is_state_damaged
+    pub fn is_state_corrupt(&self) -> bool {
+        self.is_state_corrupt
     }
 
     /// Why a snapshot could not be written or fetched recently. Both are retried soon, as long as
@@ -215,7 +215,7 @@ impl SnapshotFiles {
         self.replacements_completed = self.replacements_started;
         self.cancel_install();
         self.fetched.clear();
-        self.is_state_damaged = false;
+        self.is_state_corrupt = false;
         self.is_state_lost = true;
     }
 
@@ -297,7 +297,7 @@ impl SnapshotFiles {
             .snapshot_thread_of(group)
             .run(move || match snapshot::verify(&path) {
                 Ok(_) => Some(Ok(())),
-                Err(fault) if fault.is_file_damaged() => {
+                Err(fault) if fault.is_file_corrupt() => {
                     let removed = snapshot::discard(&path);
                     Some(Err(removed.err().unwrap_or(fault).to_string()))
                 }

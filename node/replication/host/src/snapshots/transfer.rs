@@ -69,7 +69,7 @@ impl FileErrorReporter {
     /// Checks the result of a job on the file.
     async fn check<T>(&self, read: &Result<T, snapshot::Error>) {
         if let Err(error) = read
-            && error.is_file_damaged()
+            && error.is_file_corrupt()
         {
             let unreadable = GroupResult::SnapshotUnreadable(self.index);
             // The event loop may have ended.

@@ -208,7 +208,7 @@ pub enum Notice<M: StateMachine> {
     /// Raft refused a proposal. Nothing was proposed.
     Refused(Option<RequestId>, raft::core::Error),
     /// The answer to a proposal.
-    Answer(RequestId, Answer<M::Outcome>),
+    Response(RequestId, Response<M::Outcome>),
     /// The applied state is recent enough for these reads.
     ReadsReady(Vec<RequestId>),
     /// The read was not possible in time.
@@ -228,7 +228,7 @@ pub struct Write {
 
 /// The answer to a proposal.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer<Outcome> {
+pub enum Response<Outcome> {
     /// The entry was applied.
     Applied {
         /// Result of the command.

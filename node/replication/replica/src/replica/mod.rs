@@ -5,7 +5,7 @@
 //! order, and reports what it has done as further inputs:
 //!
 //! ```text
-//! Propose, Messages, Tick ──▶ step ──▶ Send, Answer, ...
+//! Propose, Messages, Tick ──▶ step ──▶ Send, Response, ...
 //! Advance                 ──▶ step ──▶ Send, Persist(number, entries), Apply(entry)
 //!                                            │                          │
 //! Persisted(number)       ◀── log, synced ◀──┘                          │
@@ -32,7 +32,7 @@ mod scripts;
 mod snapshot_tests;
 mod snapshots;
 
-pub use io::{Answer, DiskReport, Effect, Failure, Input, NotTaken, Notice, RequestId, Write};
+pub use io::{Response, DiskReport, Effect, Failure, Input, NotTaken, Notice, RequestId, Write};
 pub use rejoin::RemovedBefore;
 pub use snapshots::turns::SnapshotDemand;
 

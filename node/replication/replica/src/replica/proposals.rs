@@ -9,7 +9,7 @@
 //! not fail a command: the next leader may have the entry and commit it. The response to a
 //! configuration change follows a little later, when a majority has recorded its commit.
 
-use super::{Answer, Effect, Failure, Notice, RequestId};
+use super::{Response, Effect, Failure, Notice, RequestId};
 use crate::raft::core::{decode_context, encode_context};
 use crate::state_machine::{AppliedEntry, StateMachine};
 use base::time::Instant;
@@ -105,11 +105,11 @@ impl Proposals {
             if pending.is_change {
                 self.unconfirmed.push(pending);
             } else {
-                let answer = Answer::Applied {
+                let answer = Response::Applied {
                     outcome: entry.outcome,
                     took: now.since(pending.since),
                 };
-                effects.push(Effect::Notify(Notice::Answer(pending.request, answer)));
+                effects.push(Effect::Notify(Notice::Response(pending.request, answer)));
             }
         }
         // Only one entry is ever committed at an index. Any other proposal at or below this one was
@@ -127,7 +127,7 @@ impl Proposals {
     /// Handles the confirmation of the applied configuration changes.
     pub(super) fn confirm_changes<M: StateMachine>(&mut self, effects: &mut Vec<Effect<M>>) {
         for pending in std::mem::take(&mut self.unconfirmed) {
-            let notice = Notice::Answer(pending.request, Answer::Confirmed);
+            let notice = Notice::Response(pending.request, Response::Confirmed);
             effects.push(Effect::Notify(notice));
         }
     }
@@ -206,7 +206,7 @@ impl Proposals {
 }
 
 fn failed<M: StateMachine>(pending: &Pending, failure: Failure) -> Effect<M> {
-    Effect::Notify(Notice::Answer(pending.request, Answer::Failed(failure)))
+    Effect::Notify(Notice::Response(pending.request, Response::Failed(failure)))
 }
 
 #[cfg(test)]
@@ -230,7 +230,7 @@ mod tests {
     }
 
     /// Applies an entry; returns the answers.
-    fn apply(all: &mut Proposals, index: u64, context: &Bytes) -> Vec<Answer<Bytes>> {
+    fn apply(all: &mut Proposals, index: u64, context: &Bytes) -> Vec<Response<Bytes>> {
         let entry = AppliedEntry {
             index: Index(index),
             term: Term(1),
@@ -246,9 +246,9 @@ mod tests {
         answers(effects)
     }
 
-    fn answers(effects: Vec<Effect<TextMap>>) -> Vec<Answer<Bytes>> {
+    fn answers(effects: Vec<Effect<TextMap>>) -> Vec<Response<Bytes>> {
         let answers = effects.into_iter().map(|effect| match effect {
-            Effect::Notify(Notice::Answer(RequestId(1), answer)) => answer,
+            Effect::Notify(Notice::Response(RequestId(1), answer)) => answer,
             _ => panic!("unexpected effect"),
         });
         answers.collect()
@@ -257,7 +257,7 @@ mod tests {
     #[test]
     fn an_applied_entry_returns_its_outcome_to_the_proposer() {
         let (mut all, context) = propose(4, false);
-        let answer = Answer::Applied {
+        let answer = Response::Applied {
             outcome: Some("done".into()),
             took: Duration::from_secs(1),
         };
@@ -270,7 +270,7 @@ mod tests {
         let (mut all, _) = propose(4, false);
         let foreign = encode_context(8, 1).into();
         assert_eq!(apply(&mut all, 3, &foreign), []);
-        let superseded = Answer::Failed(Failure::Superseded);
+        let superseded = Response::Failed(Failure::Superseded);
         assert_eq!(apply(&mut all, 4, &foreign), [superseded]);
     }
 
@@ -281,7 +281,7 @@ mod tests {
         assert_eq!(all.len(), 1);
         let mut effects = Vec::new();
         all.confirm_changes(&mut effects);
-        assert_eq!(answers(effects), [Answer::Confirmed]);
+        assert_eq!(answers(effects), [Response::Confirmed]);
     }
 
     #[test]
@@ -295,7 +295,7 @@ mod tests {
             } else {
                 all.expire(&[], at(5), &mut effects);
             }
-            assert_eq!(answers(effects), [Answer::Failed(Failure::Unconfirmed)]);
+            assert_eq!(answers(effects), [Response::Failed(Failure::Unconfirmed)]);
             assert_eq!(all.len(), 0);
         }
     }
@@ -307,7 +307,7 @@ mod tests {
         all.expire(&[], at(4), &mut effects);
         assert!(effects.is_empty());
         all.expire(&[], at(5), &mut effects);
-        assert_eq!(answers(effects), [Answer::Failed(Failure::TimedOut)]);
+        assert_eq!(answers(effects), [Response::Failed(Failure::TimedOut)]);
         let (mut all, _) = propose(4, false);
         let mut effects = Vec::new();
         all.expire(&[RequestId(1)], at(1), &mut effects);

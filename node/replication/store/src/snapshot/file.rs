@@ -105,7 +105,7 @@ fn write_file(
         .map_err(io())?;
     let mut sum = StateTotals::default();
     let check_bytes = (spare / 4).clamp(SPACE_CHECK_BYTES.0, SPACE_CHECK_BYTES.1);
-    let (mut block, mut look_at) = (Vec::new(), check_bytes);
+    let (mut block, mut next_check) = (Vec::new(), check_bytes);
     for record in view.scan(&[], &base::view::END_KEY) {
         let (key, value) = record?;
         sum.add(&key, &value);
@@ -113,8 +113,8 @@ fn write_file(
         if block.len() >= format::BLOCK_BYTES {
             out.put(&format::frame(Kind::Block, &block)).map_err(io())?;
             block.clear();
-            if out.bytes >= look_at {
-                look_at += check_bytes;
+            if out.bytes >= next_check {
+                next_check += check_bytes;
                 check_free_space(dir, 0, spare)?;
             }
         }

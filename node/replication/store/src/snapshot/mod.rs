@@ -96,7 +96,7 @@ impl Error {
 
     /// True if the file itself is damaged or missing, so that a retry would fail again. Other
     /// errors are temporary: a full disk, or a lack of memory or file descriptors.
-    pub fn is_file_damaged(&self) -> bool {
+    pub fn is_file_corrupt(&self) -> bool {
         match self {
             Error::Invalid { .. } | Error::State(base::view::Error::Corrupt { .. }) => true,
             Error::Io { source, .. } => {

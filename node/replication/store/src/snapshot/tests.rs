@@ -253,7 +253,7 @@ fn a_flipped_bit_in_the_version_is_damage() {
     for bit in 0..8 {
         bytes[format::MAGIC.len() - 1] = 1 ^ (1 << bit);
         fs::write(&path, &bytes).unwrap();
-        assert!(read_meta(&path).unwrap_err().is_file_damaged(), "{bit}");
+        assert!(read_meta(&path).unwrap_err().is_file_corrupt(), "{bit}");
     }
 }
 
@@ -321,7 +321,7 @@ fn fixture(state_format: u32) -> PathBuf {
 #[test]
 fn snapshot_with_format_1_is_refused_and_does_not_count_as_damaged() {
     let error = verify(&fixture(1)).unwrap_err();
-    assert!(!error.is_file_damaged());
+    assert!(!error.is_file_corrupt());
     let text = error.to_string();
     assert!(
         text.contains("its state has format 1, written by a development build")

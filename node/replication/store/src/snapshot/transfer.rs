@@ -172,7 +172,7 @@ impl Receiver {
         }
         let checked = verify(&self.path).and_then(|meta| self.check(meta));
         let meta = match checked {
-            Err(error) if error.is_file_damaged() || matches!(error, Error::OtherFormat { .. }) => {
+            Err(error) if error.is_file_corrupt() || matches!(error, Error::OtherFormat { .. }) => {
                 remove(&self.path)?;
                 return Err(error);
             }

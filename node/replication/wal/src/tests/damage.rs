@@ -1,13 +1,13 @@
-//! Damage: flipped bits, lost writes, lost files. It must be detected and never be mistaken for a
-//! torn tail.
+//! Corruption: flipped bits, lost writes, lost files. It must be detected and never be mistaken for
+//! a torn tail.
 
 use super::*;
 use crate::disk::PAGE_BYTES;
 
-fn open_or_damage(path: &Path) -> Result<Recovered, Damage> {
+fn open_or_damage(path: &Path) -> Result<Recovered, Corruption> {
     match Wal::open(path, options()) {
         Ok((_, recovered)) => Ok(recovered),
-        Err(Error::Damaged(damaged)) => Err(damaged.damage),
+        Err(Error::Corrupt(damaged)) => Err(damaged.damage),
         Err(other) => panic!("{other}"),
     }
 }
@@ -122,7 +122,7 @@ fn a_sector_of_a_later_segment_at_the_end_is_damage() {
     wal.append_and_sync(&[genesis(1)]).unwrap();
     drop(wal);
     let good = image(dir.path());
-    for (number, is_damage) in [(0, false), (2, true)] {
+    for (number, is_corruption) in [(0, false), (2, true)] {
         let header = sector::Header {
             segment: number,
             batch: 2,
@@ -135,7 +135,7 @@ fn a_sector_of_a_later_segment_at_the_end_is_damage() {
         sector::frame(b"foreign", header, &mut foreign);
         image.get_mut(&segment::name(1)).unwrap()[SECTOR..][..SECTOR].copy_from_slice(&foreign);
         restore(dir.path(), &image);
-        assert_eq!(open_or_damage(dir.path()).is_err(), is_damage, "{number}");
+        assert_eq!(open_or_damage(dir.path()).is_err(), is_corruption, "{number}");
     }
 }
 
@@ -272,11 +272,11 @@ fn a_lost_anchor_is_damage_and_one_bad_slot_is_not() {
     let mut image = good.clone();
     image.remove("anchor");
     restore(&damaged_dir, &image);
-    let Err(Error::Damaged(damaged)) = Wal::open(&damaged_dir, options()) else {
+    let Err(Error::Corrupt(damaged)) = Wal::open(&damaged_dir, options()) else {
         panic!("a lost anchor was not detected")
     };
     assert_eq!(damaged.damage.segment, 0);
-    assert_eq!(damaged.groups_before_damage(), &intact.groups);
+    assert_eq!(damaged.groups_before_corruption(), &intact.groups);
     assert_eq!(damaged.genesis(), Some(&intact.genesis.unwrap()));
     image.insert("anchor".to_owned(), vec![0; 2 * SECTOR]);
     restore(&damaged_dir, &image);

@@ -472,7 +472,7 @@ fn a_damaged_log_can_be_set_aside() {
         fs::remove_file(path.join("anchor")).unwrap();
         assert!(matches!(
             Wal::open(&path, options()),
-            Err(Error::Damaged(_))
+            Err(Error::Corrupt(_))
         ));
         let aside = quarantine(&path).unwrap();
         assert_eq!(aside, dir.path().join(format!("wal.damaged-{round}")));

@@ -30,6 +30,8 @@ const BLOCKS_AHEAD: usize = 2;
 /// Bytes and number of the parts that are kept or being loaded.
 const CACHE_BYTES_MAX: u64 = 64 << 20;
 const CACHE_PARTS_MAX: usize = 1_024;
+// Running loads are never evicted, so they must leave room for others.
+const _: () = assert!(LOADS_MAX < CACHE_PARTS_MAX);
 
 const UNAVAILABLE: ErrorCode = ErrorCode::ReplicaNotAvailable;
 
@@ -238,7 +240,7 @@ impl Reader {
         let is_intact = |bytes: &Bytes| {
             bytes.len() as u64 == part.len() && crc32c::crc32c(bytes) == part.checksum
         };
-        let (text, is_damage) = match self.store.read(name, part.bytes.clone()).await {
+        let (text, is_corruption) = match self.store.read(name, part.bytes.clone()).await {
             Ok(bytes) if is_intact(&bytes) => {
                 metrics.stream_remote_read.increment(part.len());
                 self.is_slow.store(false, Ordering::Relaxed);
@@ -249,7 +251,7 @@ impl Reader {
                 sender.send_replace(Some(bytes));
                 return;
             }
-            Ok(_) => (format!("{name} is damaged at bytes {:?}", part.bytes), true),
+            Ok(_) => (format!("{name} is corrupt at bytes {:?}", part.bytes), true),
             Err(Error::NotFound) => (format!("{name} is missing"), true),
             Err(error) => (format!("cannot read {name}: {error}"), false),
         };
@@ -258,7 +260,7 @@ impl Reader {
         if id.next <= lock(&local.state).partition.start {
             return;
         }
-        if is_damage {
+        if is_corruption {
             metrics.stream_remote_damage.increment(1);
             metrics.report_corruption("remote storage");
         }
@@ -268,7 +270,7 @@ impl Reader {
         }
         *failed = Some(FailedRead {
             id,
-            damaged_at: is_damage.then_some(part.bytes.start),
+            damaged_at: is_corruption.then_some(part.bytes.start),
             text,
         });
     }

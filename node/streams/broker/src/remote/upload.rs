@@ -83,7 +83,8 @@ impl Uploader {
         let failures = self.failed.remove(&group).map_or(0, |(count, _)| count);
         if let Some(reason) = &failure {
             if failures == 0 {
-                tracing::warn!(%group, "a partition keeps its records local for now: {reason}");
+                tracing::warn!(%group, "cannot upload a partition's records to remote storage: \
+                    {reason}");
             }
             let count = (failures + 1).min(PAUSES_MAX);
             let at = self.store.shared.clock.now().plus(INTERVAL * (count - 1));
@@ -236,7 +237,7 @@ impl Uploader {
             Err(_) if shared.leads(led.group) != Some(led.term) => Ok(None),
             Err(error) => {
                 if let stream_log::Error::Damaged { .. } = error {
-                    shared.report_damage(led.group, &error).await;
+                    shared.report_corruption(led.group, &error).await;
                 }
                 Err(error.to_string())
             }
@@ -256,7 +257,7 @@ impl Uploader {
                     .shared
                     .metrics
                     .report_corruption("remote storage");
-                return Err(Error::Failed("the storage returns other bytes".to_owned()));
+                return Err(Error::Failed("the data read back differs from the data written".to_owned()));
             }
         }
         Ok(())
@@ -284,7 +285,8 @@ impl Uploader {
         };
         let op = Op::AdvanceLocalStart(AdvanceStart { offset });
         if let Err(code) = shared.propose_to(led.group, op).await {
-            tracing::debug!(group = %led.group, ?code, "local records remain for now");
+            tracing::debug!(group = %led.group, ?code, "cannot delete uploaded local segments; \
+                will retry");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The effects of a replica in words.
 
 use super::cluster::is_empty;
-use crate::replica::{Answer, Effect, Failure, Notice, Replica, Write};
+use crate::replica::{Response, Effect, Failure, Notice, Replica, Write};
 use crate::testing::TextMap;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
@@ -54,7 +54,7 @@ fn notice_text(notice: &Notice<TextMap>) -> String {
             let request = request.map_or(0, |request| request.0);
             format!("refuses request {request}: {error}")
         }
-        Notice::Answer(request, Answer::Applied { outcome, .. }) => {
+        Notice::Response(request, Response::Applied { outcome, .. }) => {
             let outcome = outcome.clone().unwrap_or_default();
             let outcome = String::from_utf8_lossy(&outcome).into_owned();
             format!(
@@ -62,10 +62,10 @@ fn notice_text(notice: &Notice<TextMap>) -> String {
                 request.0
             )
         }
-        Notice::Answer(request, Answer::Confirmed) => {
+        Notice::Response(request, Response::Confirmed) => {
             format!("answers request {}: the change is confirmed", request.0)
         }
-        Notice::Answer(request, Answer::Failed(failure)) | Notice::ReadFailed(request, failure) => {
+        Notice::Response(request, Response::Failed(failure)) | Notice::ReadFailed(request, failure) => {
             format!("answers request {}: {}", request.0, failure_text(*failure))
         }
         Notice::ReadsReady(reads) => {
