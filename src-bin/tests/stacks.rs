@@ -121,6 +121,7 @@ fn creates(shell: &Shell) {
     shell.assert_output("apply -f c.yaml", 4, "belongs to no stack");
     shell.run("service rm shop-web", 0);
     shell.assert_output("apply -f c.yaml --dry-run", 0, "shop-web would be created");
+    shell.assert_output("apply -f c.yaml --dry-run", 0, "tasks would start");
     shell.run("stack rm shop", 3);
     shell.assert_output("apply -f c.yaml", 1, "shop-set-up has failed");
     shell.assert_output("apply -f c.yaml", 1, "shop-set-up restarted");

@@ -206,12 +206,12 @@ const FLAG_ANSWERS: &[(&[&str], &str, &str)] = &[
     (
         &["--config"],
         "--config",
-        "seaworthy server --config FILE; with --validate it only checks the file",
+        "`seaworthy server --config FILE`, or `seaworthy config check --config FILE`",
     ),
     (
         &[],
         "--validate-config",
-        "seaworthy server --config FILE --validate",
+        "seaworthy config check --config FILE",
     ),
     (
         &["cluster", "recover"],

@@ -119,7 +119,6 @@ machine first. Seaworthy then stops on this machine, and no longer starts at boo
 Examples:
   seaworthy server --config /etc/seaworthy/node.toml
   SEAWORTHY_LISTEN__HTTP=0.0.0.0:8001 seaworthy server --config node.toml
-  seaworthy server --config node.toml --validate
   seaworthy server --config node.toml --join --token-file /etc/seaworthy/token
 
 Signals:
@@ -129,7 +128,7 @@ Signals:
     /// Manage services
     #[command(subcommand)]
     Service(services::args::Service),
-    /// Deploy or update a stack from a Compose file
+    /// Deploy or update a Compose file or a service specification
     Apply(stacks::args::ApplyStack),
     /// Manage stacks (the services of a Compose file)
     #[command(subcommand)]

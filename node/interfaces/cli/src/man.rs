@@ -34,7 +34,9 @@ fn add(command: &clap::Command, pages: &mut Vec<(String, Vec<u8>)>) -> io::Resul
     }
     pages.push((page.get_filename(), text));
     for below in command.get_subcommands() {
-        add(below, pages)?;
+        if !below.is_hide_set() {
+            add(below, pages)?;
+        }
     }
     Ok(())
 }
@@ -49,6 +51,8 @@ mod tests {
             String::from_utf8(found.unwrap().1.clone()).unwrap()
         };
         assert!(page("seaworthy.1").contains("seaworthy\\-service(1)"));
+        let is_hidden = |file: &str| file == "seaworthy-service-apply.1";
+        assert!(!pages.iter().any(|(file, _)| is_hidden(file)));
         let put = page("seaworthy-kv-put.1");
         assert!(
             put.contains("\n  seaworthy kv put config/mode fast\n"),

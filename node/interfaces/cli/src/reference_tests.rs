@@ -35,7 +35,7 @@ fn add(page: &mut String, command: &mut Command, words: &[&str]) {
     *page += &format!("\n{level} {title}\n\n```text\n{help}\n```\n");
     for below in command.get_subcommands_mut() {
         let name = below.get_name().to_owned();
-        if name != "help" {
+        if name != "help" && !below.is_hide_set() {
             add(page, below, &[words, &[name.as_str()]].concat());
         }
     }

@@ -74,8 +74,8 @@ pub struct Settings {
 pub struct Server {
     #[command(flatten)]
     pub settings: Settings,
-    /// Validate the configuration and exit
-    #[arg(long)]
+    /// Deprecated: use `config check`
+    #[arg(long, hide = true)]
     pub validate: bool,
 }
 

@@ -23,14 +23,10 @@ variable instead, such as SEAWORTHY_VOLUME_DATA for the volume `data`.
 FILE is a specification in TOML, YAML or JSON, or a Compose file; - for standard input. Flags
 override the file. To run a Compose file as a stack, use `seaworthy apply`.")]
     Create(Box<Create>),
-    /// Create or update the services in a file
-    #[command(after_help = "\
-Examples:
-  seaworthy service apply web.toml --wait
-
-Applying the same file again changes nothing, unless an image tag has moved. It overwrites changes
-that others have made in the meantime; to detect those, use `service update`. To run a Compose file
-as a stack, use `seaworthy apply`.")]
+    /// Deprecated: use `seaworthy apply -f FILE`
+    // Scripts for 0.1 need it unchanged. It creates the services of a Compose file without a stack,
+    // so forwarding it to `apply` would create each of them a second time under another name.
+    #[command(hide = true)]
     Apply(Apply),
     /// List services
     #[command(visible_alias = "list")]
@@ -116,8 +112,8 @@ With several tasks, each line starts with service, slot and node.")]
     Traffic(crate::traffic::args::Traffic),
     /// Explain why tasks are pending, were moved or failed
     Explain(Explain),
-    /// Show what a file would change, without applying it
-    #[command(after_help = "Example:\n  seaworthy service plan web.toml")]
+    /// Deprecated: use `seaworthy apply -f FILE --dry-run`
+    #[command(hide = true)]
     Plan(Plan),
     /// Convert a Compose file to service specifications, and report unsupported keys
     #[command(after_help = "Example:\n  seaworthy service convert compose.yaml > web.toml")]

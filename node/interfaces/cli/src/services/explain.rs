@@ -1,4 +1,4 @@
-//! `service explain`, `plan` and `convert`.
+//! `service explain` and `service convert`, and the output of dry runs.
 
 use crate::services::args::{Explain, Plan};
 use crate::services::read_specs;
@@ -60,6 +60,7 @@ fn event_lines(events: &[EventInfo], all: bool) -> String {
     lines.collect()
 }
 
+/// The hidden command `service plan`, with the output that scripts for 0.1 expect.
 pub(crate) async fn plan(
     options: &Plan,
     remote: &Remote,
@@ -121,7 +122,7 @@ fn flatten(path: String, value: &Value, lines: &mut Vec<String>) {
 
 fn plan_text(plan: &PlanAnswer) -> String {
     let name = &plan.service;
-    let mut text = match plan.action.as_str() {
+    let headline = match plan.action.as_str() {
         "create" => format!("{name} would be created\n"),
         "none" => format!("{name} unchanged (version {})\n", plan.version),
         _ if plan.rollout => format!(
@@ -133,7 +134,13 @@ fn plan_text(plan: &PlanAnswer) -> String {
             plan.version
         ),
     };
-    text += &format!(
+    headline + &placement_text(plan)
+}
+
+/// Which tasks would start and stop on each node, and which would stay pending.
+pub(crate) fn placement_text(plan: &PlanAnswer) -> String {
+    let name = &plan.service;
+    let mut text = format!(
         "{} tasks would start, {} would stop",
         plan.starts, plan.stops
     );

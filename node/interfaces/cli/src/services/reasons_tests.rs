@@ -40,7 +40,7 @@ async fn a_port_that_answers_on_other_workers_is_a_warning() {
         _ => read("closed_ports", json!([closed])),
     });
     let run = fake.await.run("service scale web 2 --wait").await;
-    let warning = "warning: web: its port 80 does not answer on w2: taken\n";
+    let warning = "warning: web: its port 80 is unavailable on w2: taken\n";
     assert!(run.code == 0 && run.err.ends_with(warning), "{run:?}");
 }
 

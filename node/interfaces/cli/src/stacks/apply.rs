@@ -18,8 +18,8 @@ use crate::{Context, Error, Exit, Output};
 use api_types::Call;
 use api_types::changes::{Change, ChangesRequest};
 use api_types::operations::{
-    CheckChanges, CreateSecret, CreateService, PutService, RestartService, ShowCluster, ShowSecret,
-    ShowVolume,
+    CheckChanges, CreateSecret, CreateService, ListServices, PlanService, PutService,
+    RestartService, ShowCluster, ShowSecret, ShowVolume,
 };
 use api_types::params::{IF_MATCH, LINEARIZABLE, SECRET, VOLUME};
 use api_types::secrets::SecretRequest;
@@ -100,6 +100,9 @@ pub(crate) async fn run(
     context: &Context,
 ) -> Result<Exit, Error> {
     let (stack, mut specs) = read(options, context)?;
+    if let Some(replicas) = options.replicas {
+        specs.iter_mut().for_each(|spec| spec.replicas = replicas);
+    }
     let mut run = Run {
         options,
         remote,
@@ -181,6 +184,7 @@ impl Run<'_> {
     async fn apply(&mut self, specs: &mut [Spec]) -> Result<(), Error> {
         self.load(specs).await?;
         self.check_origin()?;
+        Box::pin(self.warn_about_duplicates(specs)).await;
         self.check_volumes(specs).await?;
         self.check_network_volumes(specs).await?;
         self.check_external(specs).await?;
@@ -347,6 +351,30 @@ impl Run<'_> {
         ))
     }
 
+    /// `service create`, and `service apply` of 0.1, create the services of a Compose file without
+    /// a stack: `db` instead of `shop-db`. A new stack from the same file runs them a second time.
+    /// The names may also be equal by chance, so this is only a warning.
+    async fn warn_about_duplicates(&self, specs: &[Spec]) {
+        if self.stack.name.is_empty() || !self.existing.is_empty() || !self.surplus.is_empty() {
+            return;
+        }
+        // An API key may be limited to the names of its stack.
+        let Ok((all, _)) = self.remote.list(Call::<ListServices>::new()).await else {
+            return;
+        };
+        for old in &all.services {
+            let (name, new) = (&old.name, format!("{}-{}", self.stack.name, old.name));
+            let is_standalone = old.spec.stack.is_none() && !old.removing;
+            if is_standalone && specs.iter().any(|spec| spec.name == new) {
+                self.context.note(&format!(
+                    "warning: service {name} exists outside any stack, and {new} does not replace \
+                     it; if both come from this file, move its data and run `seaworthy service rm \
+                     {name}`"
+                ));
+            }
+        }
+    }
+
     /// Refuses to begin using the volume of other services by chance: `b-data` of the stack `a` has
     /// the same name as `data` of the stack `a-b`.
     async fn check_volumes(&self, specs: &[Spec]) -> Result<(), Error> {
@@ -489,7 +517,33 @@ impl Run<'_> {
             diff = explain::diff(&old.spec, spec);
         }
         self.report("service", name, action, &diff);
+        if self.options.dry_run
+            && let Step::Create(spec) | Step::Update(_, spec) = step
+        {
+            Box::pin(self.report_placement(spec)).await;
+        }
         Ok(())
+    }
+
+    /// Adds the scheduler's plan to the change that was reported last. The cluster plans against
+    /// its current state, without the earlier steps, so it may reject a valid specification.
+    async fn report_placement(&mut self, spec: &Spec) {
+        let call = Call::<PlanService>::new().body(spec);
+        let text = match self.remote.call(call).await {
+            Ok((plan, json)) => {
+                if let Some(change) = self.changes.last_mut() {
+                    change["plan"] = json;
+                }
+                let rollout = if plan.rollout { "rollout: " } else { "" };
+                format!("{rollout}{}", explain::placement_text(&plan))
+            }
+            Err(_) => "task placement is not known in advance".to_owned(),
+        };
+        if self.output == Output::Table {
+            for line in text.lines() {
+                drop(self.context.out(&format!("  {line}\n")));
+            }
+        }
     }
 
     async fn write(&mut self, name: &str, step: &Step<'_>) -> Result<(), Error> {

@@ -10,6 +10,7 @@ use std::time::Duration;
 Examples:
   seaworthy apply -f compose.yaml --dry-run
   seaworthy apply -f compose.yaml --name shop --wait
+  seaworthy apply -f web.toml --dry-run --replicas 10
 
 The service `db` in the stack `shop` is named shop-db. Services that are no longer in the file are
 removed from the stack; volumes are never removed. If the command is interrupted, run it again.")]
@@ -27,9 +28,13 @@ pub struct ApplyStack {
     /// File of variables for interpolation [default: .env next to the Compose file]
     #[arg(long, value_name = "FILE")]
     pub env_file: Vec<String>,
-    /// Show what would change, without applying it
+    /// Show what would change and where tasks would run, without applying it. Each service is
+    /// planned separately
     #[arg(long, conflicts_with = "wait")]
     pub dry_run: bool,
+    /// With --dry-run: plan each service with this number of replicas
+    #[arg(long, value_name = "N", requires = "dry_run", conflicts_with = "wait")]
+    pub replicas: Option<u32>,
     /// Also build the services that have both `build` and `image`
     #[arg(long)]
     pub build: bool,

@@ -31,7 +31,8 @@ without a heartbeat it is marked down. An eligible machine is promoted when a ma
         /// Name of the worker
         name: String,
     },
-    /// Set the availability of a worker, like `drain` and `activate`
+    /// Deprecated: use `node drain` or `node activate`
+    #[command(hide = true)]
     Update {
         /// Name of the worker
         name: String,
