@@ -384,8 +384,8 @@ fn managers_without_logs_create_no_new_cluster_and_recover_with_a_majority() {
                     let answer = ask(endpoint, &["cluster", "health"]).1.to_string();
                     let words = [
                         "the log of this member is missing",
-                        "a new cluster is not created",
-                        "put back the data directories of a majority",
+                        "no new cluster is created",
+                        "put back the data directories of a quorum",
                     ];
                     words
                         .iter()
@@ -459,7 +459,7 @@ fn second_node_with_a_members_name_does_not_replace_it() {
     let twins = dir.path().join("twins");
     let mut twin = Node::new(&twins, &name, &addresses[6], &addresses[7], &joins);
     twin.start();
-    twin.wait_for_log("does not respond and has the address");
+    twin.wait_for_log("and this node has a different address");
     twin.kill();
     fs::remove_dir_all(&twin.home).unwrap();
     // This one has a copy of the member's whole configuration.

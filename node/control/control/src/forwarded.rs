@@ -57,7 +57,7 @@ impl PeerRequest {
             _ => None,
         });
         request.ok_or_else(|| {
-            let message = "this node does not support the whole request";
+            let message = "this node does not support all fields of the request";
             Error::new(Code::InvalidArgument, message)
                 .hint("upgrade this node: the sender has a newer version")
         })

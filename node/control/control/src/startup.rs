@@ -283,7 +283,7 @@ fn open(
             }
             Some(genesis) => Some(DataLoss {
                 reason: (file.as_ref().and_then(IdentityFile::lost))
-                    .unwrap_or("the log lacks entries that it had acknowledged")
+                    .unwrap_or("the log is missing entries that this node had acknowledged")
                     .to_owned(),
                 member: Some((&genesis).into()),
                 has_log: true,
@@ -291,7 +291,7 @@ fn open(
             None => find_member_traces(dirs, file.as_ref())?,
         },
         Err(wal::Error::Corrupt(damaged)) => Some(DataLoss {
-            reason: format!("the log is damaged: {}", damaged.damage),
+            reason: format!("the log is corrupt: {}", damaged.damage),
             member: damaged.genesis().map(Into::into),
             has_log: true,
         }),
@@ -324,7 +324,8 @@ pub fn checked_genesis(
     };
     if genesis.extra.is_empty() {
         return Err(format!(
-            "{} has the log of partitions, which belongs in {}: check the mounts; nothing was changed",
+            "{} contains the partition log, which belongs in {}: check the mounts; nothing was \
+             changed",
             dirs.wal.display(),
             dirs.groups_log.display()
         ));

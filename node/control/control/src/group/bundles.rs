@@ -63,6 +63,14 @@ impl Control {
             return;
         };
         let mut open = std::mem::take(&mut self.requests.bundle);
+        let len = open.commands.len();
+        assert_eq!(len, open.replies.len(), "each command has a requester");
+        assert!(len <= COMMANDS_MAX, "a full bundle was closed");
+        let may_share = |command: &Command| values_read(command).is_some();
+        assert!(
+            len == 1 || open.commands.iter().all(may_share),
+            "a command that needs its own entry is alone"
+        );
         let (command, responder) = match <[Command; 1]>::try_from(open.commands) {
             Ok([only]) => (only, Responder::Command(open.replies.remove(0).0)),
             Err(commands) => {

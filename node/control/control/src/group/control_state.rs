@@ -66,8 +66,17 @@ pub(crate) enum Question {
 /// A lease that was granted, renewed or ended.
 pub(crate) struct LeaseChange {
     pub id: LeaseId,
-    /// Time to live and number of renewals; none if the lease ended.
-    pub alive: Option<(Duration, u64)>,
+    /// None if the lease ended.
+    pub alive: Option<LiveLease>,
+}
+
+/// What the leader needs to run the timer of a lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LiveLease {
+    /// Zero if the lease is ending.
+    pub ttl: Duration,
+    /// Number of renewals in the log.
+    pub renewals: u64,
 }
 
 /// The state of the control group, with what is needed to replace it by an installed snapshot.
@@ -199,7 +208,7 @@ impl ControlState {
             && let Some(store) = self.store()
             && let Err(error) = store.mark_corrupt()
         {
-            tracing::warn!(%error, "the next start may use the damaged store again");
+            tracing::warn!(%error, "the next start may reuse the corrupt store");
         }
         error.to_string()
     }
@@ -514,9 +523,12 @@ pub fn conf_entry(entry: &Entry, conf: ConfState) -> Result<ConfEntry, store::Er
 
 /// Time to live and renewals of a lease from now on. A lease that is ending gets no time: its
 /// expiry is proposed again immediately, for the remaining keys.
-fn time_left(lease: kv::Lease) -> (Duration, u64) {
+fn time_left(lease: kv::Lease) -> LiveLease {
     let ms = if lease.ending { 0 } else { lease.ttl_ms };
-    (Duration::from_millis(ms), lease.renewals)
+    LiveLease {
+        ttl: Duration::from_millis(ms),
+        renewals: lease.renewals,
+    }
 }
 
 /// Records the leases that a command changed, and whether it changed the members.
@@ -742,10 +754,10 @@ mod tests {
             machine.apply(vec![item]).unwrap();
         }
         let applied = machine.apply(vec![entry(4, expire())]).unwrap();
-        assert_eq!(applied.changes.leases[0].alive, Some((Duration::ZERO, 0)));
+        assert_eq!(applied.changes.leases[0].alive, Some(LiveLease::default()));
         // A new leader continues with the expiry, too.
         let applied = machine.answer(Question::Leases).unwrap();
-        assert_eq!(applied.changes.leases[0].alive, Some((Duration::ZERO, 0)));
+        assert_eq!(applied.changes.leases[0].alive, Some(LiveLease::default()));
         let applied = machine.apply(vec![entry(5, expire())]).unwrap();
         assert_eq!(
             (applied.changes.leases[0].alive, applied.changes.key_count),

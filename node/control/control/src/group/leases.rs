@@ -66,7 +66,7 @@ impl Leases {
         }
         for change in changes {
             match change.alive {
-                Some((ttl, renewals)) => self.set(change.id, ttl, renewals, now),
+                Some(lease) => self.set(change.id, lease.ttl, lease.renewals, now),
                 None => {
                     self.timers.remove(&change.id);
                 }

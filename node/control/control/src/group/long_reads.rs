@@ -28,9 +28,12 @@ const WAITING_MAX: usize = 256;
 const SLICE_BYTES: usize = 1 << 20;
 /// The records of a slice make about this many spans of [`kv::KeyCounts`].
 const SLICE_SPANS: u64 = 32;
-/// Bounds for the memory of one result, bytes. The lower one lets a small budget serve every value;
-/// no message of gRPC can exceed the upper one.
-const RESULT_BYTES: (usize, usize) = (64 << 20, 2 << 30);
+/// A result may always use this much memory, so that a small budget can serve every value.
+const RESULT_BYTES_MIN: usize = 64 << 20;
+/// No gRPC message can be larger.
+const RESULT_BYTES_MAX: usize = 2 << 30;
+// A read can complete at least one slice.
+const _: () = assert!(SLICE_BYTES < RESULT_BYTES_MIN);
 /// How long the leader is asked for the time that a lease has left.
 const TIME_LEFT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A watch that lags by more revisions than this counts as a long read.
@@ -96,7 +99,7 @@ impl ReadThreads {
         }
     }
 
-    /// A place for a long read; none if too many wait.
+    /// A permit for a long read; none if too many are waiting.
     fn reserve(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.permits).try_acquire_owned().ok()
     }
@@ -136,7 +139,7 @@ impl<C: Cursor> SlicedRead<C> {
         if bytes > self.bytes_max {
             let mib = self.bytes_max >> 20;
             let message =
-                format!("the answer needs more than the {mib} MiB that this manager has for it");
+                format!("the response would exceed this manager's memory budget of {mib} MiB");
             let error = Error::new(Code::TooLarge, message);
             return Err(error.hint("read it in pages, or raise `limits.memory_bytes`"));
         }
@@ -199,7 +202,7 @@ impl Control {
         options: ReadOptions,
         reply: Reply<(C::Done, ReadFreshness)>,
     ) {
-        let Some(place) = self.reads.threads.reserve() else {
+        let Some(permit) = self.reads.threads.reserve() else {
             return respond_error(reply, too_many());
         };
         let (machine, clock) = (self.group.applier.machine(), host.shared.env.clock.clone());
@@ -242,7 +245,7 @@ impl Control {
                 records,
                 bytes: SLICE_BYTES,
             };
-            let bytes_max = memory_bytes.clamp(RESULT_BYTES.0, RESULT_BYTES.1);
+            let bytes_max = memory_bytes.clamp(RESULT_BYTES_MIN, RESULT_BYTES_MAX);
             SlicedRead {
                 cursor,
                 view,
@@ -261,7 +264,7 @@ impl Control {
                 job = thread.run(move || read.take_turn());
             }
             metrics.observe_storage("read", "ok", timer.now().since(due));
-            drop(place);
+            drop(permit);
         });
     }
 
@@ -310,7 +313,7 @@ impl Control {
         if let Some(error) = self.shared.removed_error() {
             return respond_error(reply, error);
         }
-        let Some(place) = self.reads.threads.reserve() else {
+        let Some(permit) = self.reads.threads.reserve() else {
             return respond_error(reply, too_many());
         };
         let (machine, alarm) = (self.group.applier.machine(), self.damage_reporter(host));
@@ -327,13 +330,13 @@ impl Control {
         });
         host.shared.tasks.spawn(async move {
             job.await.ok();
-            drop(place);
+            drop(permit);
         });
     }
 
     /// Queues a history request that starts far back.
     fn start_history_query(&mut self, host: &Host, query: HistoryRead) {
-        let Ok(place) = Arc::clone(&self.reads.threads.far_permits).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.reads.threads.far_permits).try_acquire_owned() else {
             return respond_error(query.reply, too_many());
         };
         let (machine, alarm) = (self.group.applier.machine(), self.damage_reporter(host));
@@ -344,7 +347,7 @@ impl Control {
         });
         host.shared.tasks.spawn(async move {
             job.await.ok();
-            drop(place);
+            drop(permit);
         });
     }
 }
@@ -384,8 +387,8 @@ pub(super) fn millis(age: Duration) -> u64 {
 fn too_old(options: &ReadOptions, age: Option<Duration>) -> Option<Error> {
     let max_age = options.max_age?;
     let age = age.filter(|age| *age > max_age)?;
-    let message = format!("the read had to wait, and the data may be {age:.1?} old by now");
-    Some(Error::new(Code::TooStale, message).hint("try again, or allow a greater age"))
+    let message = format!("the read was delayed, and the data may now be {age:.1?} old");
+    Some(Error::new(Code::TooStale, message).hint("try again, or allow staler data"))
 }
 
 fn too_many() -> Error {

@@ -189,7 +189,7 @@ impl Control {
                 responder.for_member(id).succeed();
             }
             None => {
-                let message = "there is no voter that could take over leadership";
+                let message = "no voter can take over leadership";
                 let error = Error::new(Code::Conflict, message).hint(
                     "the target must be a voter other than the leader, reachable and caught up",
                 );
@@ -337,7 +337,7 @@ impl Control {
         let Some(leader) = self.members.get(self.raft().leader()) else {
             let error = Error::new(
                 Code::NoLeader,
-                "there is no leader that could admit a member",
+                "there is no leader to admit a new member",
             );
             return drop(reply.send(Err(error)));
         };
@@ -682,7 +682,7 @@ fn exists_error(Member { id, name, peer, .. }: &Member) -> Error {
 fn other_address_error(known: &Member, join: &Join) -> Error {
     let (name, peer, own) = (&known.name, &known.peer, &join.peer);
     let message = format!(
-        "member '{name}' does not respond and has the address {peer}, but this node has {own}"
+        "member '{name}' is unreachable at {peer}, and this node has a different address, {own}"
     );
     Error::new(Code::Conflict, message).hint(
         "if this machine replaces that member, start it with a token (seaworthy cluster token create --role manager); \

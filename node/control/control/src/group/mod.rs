@@ -58,6 +58,12 @@ struct Stopping {
     deadline: Instant,
 }
 
+/// The timestamp from which those of later cluster commands count.
+struct TimestampBase {
+    at: Instant,
+    time_ms: u64,
+}
+
 /// Results of tasks that may wait for the event loop.
 const RESULTS_LEN_MAX: usize = 64;
 
@@ -88,8 +94,7 @@ pub(crate) struct Control {
     revision: Revision,
     retention: retention::Retention,
     level: FeatureLevel,
-    /// Time and value of the timestamp from which those of later cluster commands count.
-    timestamp_base: (Instant, u64),
+    timestamp_base: TimestampBase,
     /// True until this node has applied what it knew to be committed when it started.
     is_loading: bool,
     stopping: Option<Stopping>,
@@ -122,7 +127,10 @@ impl Control {
             retention: retention::Retention::default(),
             renewals: BTreeMap::new(),
             level: FeatureLevel::new(),
-            timestamp_base: (host.now(), 0),
+            timestamp_base: TimestampBase {
+                at: host.now(),
+                time_ms: 0,
+            },
             is_loading: true,
             stopping: None,
         };
@@ -322,6 +330,10 @@ impl Control {
             let least_ms = wall_ms.max(cluster.newest_ms());
             command.time_ms = next_timestamp(&mut self.timestamp_base, host.now(), least_ms);
         }
+        assert!(
+            command.time_ms >= wall_ms,
+            "a timestamp is never behind the wall clock"
+        );
         command.ahead_ms = command.time_ms - wall_ms;
         command
     }
@@ -397,7 +409,8 @@ impl Control {
             }
         };
         if let Ok(Err(error)) = self.reads.threads.keys.run(close).await {
-            tracing::warn!(%error, "the store was not written to the disk; the next start applies more of the log");
+            tracing::warn!(%error, "the store was not flushed to disk; the next start will replay \
+                more of the log");
         }
     }
 
@@ -409,7 +422,7 @@ impl Control {
         let machine = self.group.applier.machine();
         let mark = move || lock(&machine).store().map_or(Ok(()), Store::mark_corrupt);
         if let Ok(Err(error)) = self.reads.threads.keys.run(mark).await {
-            tracing::warn!(%error, "the next start may use the damaged store again");
+            tracing::warn!(%error, "the next start may reuse the corrupt store");
         }
     }
 
@@ -443,23 +456,27 @@ fn respond_error<T>(reply: Reply<T>, error: Error) {
 
 /// The value of `base` plus the time since, or `least_ms` if that is later. Only then `base` moves,
 /// because each move loses a fraction of a millisecond.
-fn next_timestamp(base: &mut (Instant, u64), now: Instant, least_ms: u64) -> u64 {
-    let passed = u64::try_from(now.since(base.0).as_millis()).unwrap_or(u64::MAX);
-    let counted_ms = base.1.saturating_add(passed);
+fn next_timestamp(base: &mut TimestampBase, now: Instant, least_ms: u64) -> u64 {
+    let passed = u64::try_from(now.since(base.at).as_millis()).unwrap_or(u64::MAX);
+    let counted_ms = base.time_ms.saturating_add(passed);
     if least_ms > counted_ms {
-        *base = (now, least_ms);
+        base.at = now;
+        base.time_ms = least_ms;
     }
     counted_ms.max(least_ms)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Instant, next_timestamp};
+    use super::{Instant, TimestampBase, next_timestamp};
     use std::time::Duration;
 
     #[test]
     fn frequent_commands_do_not_stall_timestamps_after_a_clock_was_set_back() {
-        let mut base = (Instant::default(), 0);
+        let mut base = TimestampBase {
+            at: Instant::default(),
+            time_ms: 0,
+        };
         assert_eq!(next_timestamp(&mut base, Instant::default(), 1_000), 1_000);
         for step in 1..=10 {
             let now = Instant(Duration::from_micros(500 * step));

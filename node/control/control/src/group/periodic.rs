@@ -353,7 +353,10 @@ mod tests {
         let mut node = ManualNode::start().await;
         let due = [crate::group::control_state::LeaseChange {
             id: base::types::LeaseId(1),
-            alive: Some((Duration::ZERO, 0)),
+            alive: Some(crate::group::control_state::LiveLease {
+                ttl: Duration::ZERO,
+                renewals: 0,
+            }),
         }];
         for expires in [true, false] {
             let (control, host) = node.parts();
@@ -372,7 +375,10 @@ mod tests {
         let (control, host) = node.parts();
         let granted = crate::group::control_state::LeaseChange {
             id: base::types::LeaseId(1),
-            alive: Some((Duration::from_secs(60), 0)),
+            alive: Some(crate::group::control_state::LiveLease {
+                ttl: Duration::from_secs(60),
+                renewals: 0,
+            }),
         };
         control.leases.update(&[granted], false, host.now());
         let command = Command {

@@ -202,7 +202,8 @@ impl Control {
             },
             memory,
         };
-        self.reads.waiting.insert(request, Read { query, options });
+        let previous = self.reads.waiting.insert(request, Read { query, options });
+        assert!(previous.is_none(), "read ids are unique");
         let input = Input::Read {
             request,
             consistency,
@@ -250,12 +251,13 @@ impl Control {
         } else if self.raft().role() != Role::Leader
             && host.now().since(self.group.replica.last_leader_contact()) >= timeout
         {
-            "this node has had no contact with a leader for some seconds, so it may miss new events"
+            "this node has had no contact with a leader for several seconds, so it may miss new \
+             events"
         } else if self.raft().role() != Role::Leader
             && self.group.applier.pace(host.now()) == Pace::Stalled
         {
             // A leader hands over first. If it cannot, no other node is better.
-            "this node has applied no entries for some seconds, so it may miss new events"
+            "this node has applied no entries for several seconds, so it may miss new events"
         } else {
             return None;
         };
@@ -286,6 +288,10 @@ impl Control {
             let queries = queries.into_iter().filter(|query| !query.reply.is_closed());
             queries.for_each(|query| execute_history_query(&view, query, &alarm));
         });
+        assert!(
+            self.reads.running_history.is_none(),
+            "one batch of history requests runs at a time"
+        );
         self.reads.running_history = Some(Box::pin(async move {
             job.await.ok(); // A closed I/O thread means that the node is stopping.
             ReadsDone::default()
@@ -322,6 +328,11 @@ impl Control {
             let reads = reads.into_iter().filter(|(.., reply)| !reply.is_closed());
             reads.map(answer).collect()
         });
+        // Replacing a running batch would drop its responses.
+        assert!(
+            self.reads.running.is_none(),
+            "one batch of reads runs at a time"
+        );
         self.reads.running = Some(Box::pin(async move {
             // A closed I/O thread returns no results: the node is stopping.
             let answers = job.await.unwrap_or_default();
@@ -335,6 +346,10 @@ impl Control {
 
     /// Handles the results of a batch of reads.
     pub(crate) fn on_served(host: &Host, served: ReadsDone) {
+        assert!(
+            served.answers.len() <= served.count,
+            "a read has at most one response"
+        );
         // Responses are sent here and not on the I/O thread: that wakes the event loop once,
         // instead of each requester from another thread.
         for (reply, answer) in served.answers {
@@ -404,7 +419,7 @@ fn unconfirmed(leader: Option<Leader>) -> Error {
     };
     Error::new(
         code,
-        "no majority confirmed a leader in time, so a linearizable read is impossible",
+        "cannot serve a linearizable read: no quorum confirmed a leader in time",
     )
     .leader(leader)
     .hint("use consistency=local to read the state of this node, with its age")

@@ -60,8 +60,12 @@ impl Control {
         responder: Responder,
         deadline: Instant,
     ) {
+        assert!(
+            self.raft().role() == Role::Leader,
+            "only the leader renews a lease without an entry"
+        );
         let (request, term) = (self.requests.responders.next_id(), self.raft().term());
-        self.renewals.insert(
+        let previous = self.renewals.insert(
             request,
             Renewal {
                 command,
@@ -70,6 +74,7 @@ impl Control {
                 term,
             },
         );
+        assert!(previous.is_none(), "renewal ids are unique");
         let consistency = Consistency::Linearizable;
         self.step(
             host,
@@ -102,7 +107,7 @@ impl Control {
     /// Does nothing if `read` is no renewal.
     pub(super) fn fail_renewal(&mut self, read: RequestId) {
         if let Some(renewal) = self.renewals.remove(&read) {
-            let message = "no majority confirmed the renewal";
+            let message = "the renewal was not confirmed by a quorum";
             renewal
                 .responder
                 .fail(Error::new(Code::Timeout, message).hint("try again"));

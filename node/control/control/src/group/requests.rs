@@ -87,6 +87,11 @@ impl Requests {
         else {
             return self.pending.push(parked);
         };
+        assert_eq!(
+            bundle.commands.len(),
+            replies.len(),
+            "each command of a bundle has a requester"
+        );
         for (command, (reply, deadline)) in bundle.commands.into_iter().zip(replies) {
             self.pending.push(PendingRequest {
                 request: PeerRequest::Propose(command),
@@ -236,7 +241,7 @@ impl Control {
         if from <= removed {
             let message = format!("this node has removed the entries up to {removed} from its log");
             let error = Error::new(Code::Compacted, message);
-            return respond_error(reply, error.hint("a backup has them"));
+            return respond_error(reply, error.hint("they can be read only from a backup"));
         }
         let files_thread = host.files_thread.clone();
         let read = host.control_log().read_entries(
@@ -447,7 +452,7 @@ impl Control {
         if let Err(full) = self.shared.manager.try_send(asked) {
             let error = Error::new(
                 Code::Overloaded,
-                "too many calls of workers are waiting for this manager",
+                "too many worker requests are queued on this manager",
             )
             .hint("try again in a moment");
             (full.into_inner().answer)(Err(error));
@@ -523,6 +528,11 @@ impl Control {
         responder: Responder,
         deadline: Instant,
     ) {
+        // Otherwise nodes that disagree about the leader could pass it around in a loop.
+        assert!(
+            !matches!(responder, Responder::Remote(_)),
+            "a forwarded request is not forwarded again"
+        );
         if let Err(error) = prepare_forward(&self.level, &mut ask) {
             return responder.fail(error);
         }
@@ -567,17 +577,17 @@ impl Control {
     pub(super) fn retry_pending(&mut self, host: &mut Host, now: Instant) {
         let limit = host.shared.knobs.request_queue_len_max;
         let is_removed = self.shared.removed_error().is_some();
-        for (place, parked) in std::mem::take(&mut self.requests.pending)
+        for (position, parked) in std::mem::take(&mut self.requests.pending)
             .into_iter()
             .enumerate()
         {
             // A parked request is in no log, so both errors can promise that it was not executed.
             if now.plus(RESPONSE_TIME) >= parked.deadline {
                 parked.responder.fail(no_leader());
-            } else if place >= limit {
+            } else if position >= limit {
                 parked.responder.fail(Error::new(
                     Code::Overloaded,
-                    "too many requests wait for a leader",
+                    "too many requests are waiting for a leader",
                 ));
             } else if !is_removed && (parked.not_before > now || self.raft().leader().0 == 0) {
                 self.requests.pending.push(parked);
@@ -688,7 +698,7 @@ async fn successor(mut leads: watch::Receiver<NodeId>, leader: NodeId) -> NodeId
 /// it the request would wait for a failed node until its own deadline (scenario `leader-crash`,
 /// seed 227). The outcome is unknown, because `next` may have the entry and commit it.
 fn superseded(leader: NodeId, next: NodeId) -> Error {
-    let message = format!("node {leader} had not answered when node {next} became leader");
+    let message = format!("node {leader} had not responded when node {next} became leader");
     Error::new(Code::NotLeader, message)
         .with_unknown_outcome()
         .hint("check whether the command took effect before you repeat it; a write in a session can be repeated safely")
@@ -709,7 +719,8 @@ fn no_leader() -> Error {
         Code::NoLeader,
         "no leader was found in time; the command was not executed",
     )
-    .hint("a majority of the members must be able to connect to each other; check /v1/cluster on each of them")
+    .hint("a quorum of the members must be able to reach each other; check /v1/cluster on each of \
+        them")
 }
 
 #[cfg(test)]

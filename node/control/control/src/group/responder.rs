@@ -100,7 +100,7 @@ impl Responder {
             _ if self.is_change() => self.succeed(),
             Some(outcome) => self.respond(Ok(PeerResponse::Outcome(outcome))),
             None => {
-                let message = "the command had no outcome, although it was applied";
+                let message = "the command was applied but returned no result";
                 self.fail(Error::new(Code::Internal, message).with_unknown_outcome());
             }
         }

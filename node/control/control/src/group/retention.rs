@@ -59,6 +59,7 @@ impl Retention {
         {
             self.samples.push_back((now, latest));
         }
+        assert!(self.aged <= latest, "no future revision has aged");
     }
 
     /// The revision to compact now. The compacted one only continues the removal.

@@ -219,13 +219,13 @@ fn sign_of_old_cluster(shared: &Shared, listings: &Listings) -> Option<String> {
     let caller = callers.find(|caller| listings.get(&caller.peer) != Some(&None))?;
     let sign = if may_join_callers(shared) {
         let MemberConfig { name, peer, .. } = caller;
-        format!("{name} at {peer} has called this node as a member, and does not respond now")
+        format!("{name} at {peer} has contacted this node as a member, and is now unreachable")
     } else {
         needs_token(&caller)
     };
     Some(format!(
-        "the cluster that this node may belong to: {sign}. \
-         To create a new cluster instead, stop those callers or change listen.peer, and restart this node"
+        "the cluster that this node may belong to: {sign}. To create a new cluster instead, stop \
+         those nodes or change listen.peer, and restart this node"
     ))
 }
 
@@ -258,7 +258,8 @@ fn may_join_callers(shared: &Shared) -> bool {
 fn needs_token(caller: &MemberConfig) -> String {
     let (name, peer) = (&caller.name, &caller.peer);
     format!(
-        "{name} at {peer} has called this node as a member, which cannot be verified. {HOW_TO_REJOIN}"
+        "{name} at {peer} has contacted this node as a member, which cannot be verified. \
+         {HOW_TO_REJOIN}"
     )
 }
 
@@ -342,7 +343,7 @@ fn bootstrap_obstacle(
     let mut reports = answers.iter();
     if let Some((other, answer)) = reports.find(|(_, answer)| answer.suspects_old_cluster) {
         let (name, why) = (&other.name, &answer.lost);
-        return Some(format!("{name}, which says that it waits for {why}"));
+        return Some(format!("{name}, which is waiting for {why}"));
     }
     let lost = |(_, answer): &&(&MemberConfig, ProbeAnswer)| !answer.lost.is_empty();
     if let Some((other, answer)) = answers.iter().find(lost) {
@@ -369,9 +370,11 @@ fn bootstrap_obstacle(
 
 /// What a node waits for if there was a cluster and no founding member has its data.
 fn no_member_with_data() -> String {
-    "a founding member that still has the cluster's data: none has, and a new cluster is not created as long as there are remains of the old one. \
-     To restore the old cluster, stop the managers and put back the data directories of a majority, from where they were moved \
-     to or from a backup. To create a new cluster without its data, stop the managers, empty all data directories, and start the managers"
+    "a founding member that still has the cluster's data: none has, and no new cluster is created \
+     while data of the old one remains. To restore the old cluster, stop the managers and put \
+     back the data directories of a quorum, from where they were moved to or from a backup. To \
+     create a new cluster without its data, stop the managers, empty all data directories, and \
+     start the managers"
         .to_owned()
 }
 

@@ -61,7 +61,7 @@ fn check_admission(
     let message = if cluster.access.admission(&hash, name, incarnation).is_none() {
         format!("manager {name} is a member, but token {token} has not admitted it")
     } else if holder.is_some_and(|holder| holder.has_certificate) {
-        format!("manager {name} has its certificate already")
+        format!("manager {name} already has a certificate")
     } else {
         return Ok(());
     };

@@ -470,7 +470,7 @@ fn a_damaged_log_is_moved_aside_with_its_snapshots() {
         assert!(segment.exists() && dir.note().lost().is_none());
     }
     let (incarnation, lost) = dir.start_without_data();
-    assert!(lost.contains("the log is damaged"), "{lost}");
+    assert!(lost.contains("the log is corrupt"), "{lost}");
     let aside = dir.dir.path().join(format!("damaged-{incarnation}"));
     assert!(aside.join("wal").exists() && aside.join("snapshots").exists());
     assert_eq!(dir.start_without_data(), (incarnation, lost));

@@ -180,7 +180,7 @@ async fn a_caller_that_has_stopped_holds_back_the_bootstrap() {
     let has_asked = |status: &Status| format!("{:?}", status.condition).contains("n2 reports");
     wait_for_status(&n1, has_asked).await;
     n2.stop().await;
-    assert_waits(&n1, "does not respond now").await;
+    assert_waits(&n1, "is now unreachable").await;
     stop(n1).await;
 }
 
@@ -235,7 +235,7 @@ async fn a_call_to_one_founder_holds_back_all() {
     let n3 = start_founder(home.path(), &peers, 1, NewClusterAuth::Required).await;
     tokio::join!(
         assert_waits(&n1, "cannot be verified"),
-        assert_waits(&n3, "n1, which says that it waits")
+        assert_waits(&n3, "n1, which is waiting")
     );
     let condition = format!("{:?}", n3.handle.status().condition);
     assert!(!condition.contains("empty all"), "{condition}");
