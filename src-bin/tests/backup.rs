@@ -363,7 +363,7 @@ fn managers_whose_logs_are_all_damaged_are_recovered() {
     let recover = ["cluster", "recover", "--yes", "--config", text(&config)];
     let recover = [&recover[..], &[text(&old), text(&dirs[1]), text(&dirs[2])]].concat();
     let (code, message) = refused(&[], &recover);
-    let explains = message.contains("the log is damaged") && message.contains("--accept-loss");
+    let explains = message.contains("log is corrupt") && message.contains("--accept-loss");
     assert!(code == 7 && explains, "{code} {message}");
     let recovered = json(&[], &[&recover[..], &["--accept-loss"]].concat());
     assert_eq!(

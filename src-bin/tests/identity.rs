@@ -315,7 +315,7 @@ fn check_user_certificate(
     let answer = openssl(manager, &holder, "GET", "/v1/api-keys", "");
     assert!(answer.contains("HTTP/1.1 200"), "{answer}");
     let answer = openssl(manager, &holder, "POST", &operator.heartbeat_path(), "{}");
-    assert!(answer.contains("no certificate of a worker"), "{answer}");
+    assert!(answer.contains("no certificate for a worker"), "{answer}");
     let answer = openssl(worker.http, &holder, "GET", "/v1/tasks", "");
     assert!(answer.contains("only managers may read"), "{answer}");
     let answer = s_client(peer, &holder, &hello());

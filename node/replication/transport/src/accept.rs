@@ -275,7 +275,7 @@ fn check(shared: &Shared, caller: &Caller, hello: &Hello) -> Result<Purpose, Rej
     let worker = shared.policy.worker_of(hello.sender());
     if worker.is_none() && shared.policy.is_for_workers() {
         // This is normal: workers learn of each other at slightly different times.
-        let text = "this storage process does not know the caller yet";
+        let text = "this storage process does not know the connecting peer yet";
         return Err(Reject::new(Reason::NotReady, text));
     }
     let proven = shared.security.check_member(caller, hello.sender(), worker);
@@ -371,6 +371,10 @@ async fn deliver(
     messages: Vec<Message>,
     read_only: bool,
 ) -> Result<(), Error> {
+    assert!(
+        (1..=shared.knobs.batch_len_max.max(1)).contains(&messages.len()),
+        "a batch of Raft messages is neither empty nor oversized"
+    );
     let batch = Inbound::Raft {
         from,
         group,

@@ -61,9 +61,9 @@ impl AddressBook {
         let found = book.get(&id).map_or("", |entry| &entry.found);
         let announced = book.get(&id).map_or("", |entry| &entry.announced);
         let mut all: Vec<String> = Vec::new();
-        for place in [found, &address.peer, &address.listed, announced] {
-            if !place.is_empty() && !all.iter().any(|known| known == place) {
-                all.push(place.to_owned());
+        for at in [found, &address.peer, &address.listed, announced] {
+            if !at.is_empty() && !all.iter().any(|known| known == at) {
+                all.push(at.to_owned());
             }
         }
         all
@@ -76,27 +76,27 @@ impl AddressBook {
     /// Stores that `id` was reached at `found`, and its greeting.
     pub(super) fn record(&self, id: NodeId, found: &str, greeting: Greeting) {
         let mut book = self.lock();
-        let place = book.entry(id).or_default();
-        found.clone_into(&mut place.found);
-        place.advertised = greeting.addresses;
-        place.release = Some(greeting.release);
-        place.refusal = None;
+        let entry = book.entry(id).or_default();
+        found.clone_into(&mut entry.found);
+        entry.advertised = greeting.addresses;
+        entry.release = Some(greeting.release);
+        entry.refusal = None;
     }
 
     /// Handles the end of the connection to `id`.
     pub(super) fn disconnected(&self, id: NodeId) {
-        if let Some(place) = self.lock().get_mut(&id) {
-            place.release = None;
+        if let Some(entry) = self.lock().get_mut(&id) {
+            entry.release = None;
         }
     }
 
     /// Stores the result of a failed attempt to connect to `id`.
     pub(super) fn failed(&self, id: NodeId, refusal: Option<String>) {
         let mut book = self.lock();
-        let place = book.entry(id).or_default();
-        place.refusal = refusal;
+        let entry = book.entry(id).or_default();
+        entry.refusal = refusal;
         // It may be from a connection for requests or snapshots, whose end is not reported.
-        place.release = None;
+        entry.release = None;
     }
 
     /// Why peers cannot be connected to although they are reached.

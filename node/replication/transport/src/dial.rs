@@ -43,7 +43,7 @@ pub(super) enum Error {
     Closed,
     #[error("this node belongs to no cluster yet")]
     NotReady,
-    #[error("no TLS connection: {0}")]
+    #[error("TLS handshake failed: {0}")]
     Tls(#[from] tls::Error),
 }
 

@@ -35,11 +35,11 @@ type Queues = [Queue; 2];
 /// Keeps a connection to `id` open until the task ends.
 pub(super) async fn run(shared: Arc<Shared>, id: NodeId, address: PeerAddress, mut queues: Queues) {
     let mut pauses = Pauses::new(&shared, &format!("transport.raft.{id}"));
-    let mut complaint = String::new();
+    let mut last_refusal = String::new();
     loop {
         match dial::dial(&shared, id, &address, Purpose::Raft).await {
             Ok(connection) => {
-                complaint.clear();
+                last_refusal.clear();
                 let at = shared.address_book.found(id);
                 journal(&shared, id, true, format!("connected to {at}"));
                 let since = shared.env.clock.now();
@@ -56,7 +56,7 @@ pub(super) async fn run(shared: Arc<Shared>, id: NodeId, address: PeerAddress, m
                 shared.reports.unreachable(id);
             }
             Err(error) => {
-                report_refusal(&shared, id, &error, &mut complaint);
+                report_refusal(&shared, id, &error, &mut last_refusal);
                 if error.may_be_lost_identity() {
                     // In a task of its own, so that the next attempt does not wait for it.
                     let (world, address) = (Arc::clone(&shared), address.clone());
@@ -85,7 +85,7 @@ fn report_refusal(shared: &Shared, id: NodeId, error: &dial::Error, last: &mut S
     let refusal = error.is_refusal().then(|| text.clone());
     shared.address_book.failed(id, refusal);
     if error.is_refusal() && *last != text {
-        shared.log_refusal(&format!("calling node {id}"), &text);
+        shared.log_refusal(&format!("connecting to node {id}"), &text);
         *last = text;
     }
 }
@@ -131,6 +131,17 @@ async fn send_messages(
     let mut silence = Deadline::new(&shared.env.clock);
     let turn = shared.knobs.batch_len_max;
     loop {
+        // Anything left here would wait until another message happens to be queued.
+        let is_drained = |out: &Outgoing<'_>| out.batch.is_empty() && out.appends.is_empty();
+        assert!(
+            outgoing.iter().all(is_drained),
+            "all dequeued messages were written"
+        );
+        assert_eq!(
+            connection.writer.buffered_len(),
+            0,
+            "all frames were flushed"
+        );
         let [control, others] = &mut outgoing;
         let taken = tokio::select! {
             biased; // Acknowledgements first, else a busy queue could starve them.
@@ -204,6 +215,11 @@ impl Outgoing<'_> {
                 push(shared, id, connection, group, &message);
             }
         }
+        let knobs = &shared.knobs;
+        assert!(
+            appends.len() <= knobs.peer_queue_len_max.max(knobs.batch_len_max),
+            "the backlog of appends is bounded"
+        );
         while connection.writer.buffered_len() < end
             && let Some((group, message)) = appends.pop_front()
         {

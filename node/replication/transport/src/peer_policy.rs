@@ -161,7 +161,8 @@ fn check_address(me: &Identity, hello: &Hello) -> Result<(), Reject> {
     if hello.cluster() != me.cluster_id {
         let (theirs, ours) = (hello.cluster(), me.cluster_id);
         let text = format!(
-            "the caller belongs to cluster {theirs}, this node to {ours}: check the peer addresses, one of them belongs to another cluster"
+            "the connecting peer belongs to cluster {theirs}, this node to {ours}: check the peer \
+             addresses, one of them belongs to another cluster"
         );
         return Err(Reject::new(Reason::WrongCluster, text));
     }

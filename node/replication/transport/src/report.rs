@@ -69,6 +69,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
 /// Delivers the report about one peer; `None` if the replica has ended.
 async fn deliver(shared: &Shared, peer: NodeId, peer_report: PeerReport) -> Option<()> {
+    assert!(
+        peer_report.unreachable || peer_report.reject.is_some(),
+        "a pending report is not empty"
+    );
     if peer_report.unreachable {
         let report = Inbound::Unreachable { peer };
         shared.inbound.send(report).await.ok()?;

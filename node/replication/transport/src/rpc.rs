@@ -39,6 +39,10 @@ impl Claim {
     fn take(&self) -> bool {
         !self.0.swap(true, Ordering::SeqCst)
     }
+
+    fn is_taken(&self) -> bool {
+        self.0.load(Ordering::SeqCst)
+    }
 }
 
 /// Queues `request` for `to` immediately. The future waits for the response until `deadline`.
@@ -214,6 +218,10 @@ impl<'a> RpcStream<'a> {
         let mut batch = first;
         loop {
             self.write(batch.drain(..)).await?;
+            assert!(
+                self.sent.len() <= self.shared.knobs.forward_len_max.saturating_add(turn),
+                "requests in flight exceed their limit by at most one batch"
+            );
             let silence_ends = self.last_received.plus(self.shared.knobs.peer_idle_timeout);
             tokio::select! {
                 biased; // Responses first: they make room for new requests.
@@ -281,6 +289,12 @@ impl<'a> RpcStream<'a> {
 
     /// Buffers a claimed request.
     fn push(&mut self, call: PendingRequest, now: Instant) {
+        // Otherwise the caller could report "not sent", and retry a write that is executed.
+        assert!(
+            call.claim.is_taken(),
+            "a request is claimed before it is sent"
+        );
+        assert!(now < call.deadline, "an expired request is not sent");
         // The peer owed nothing while the connection was idle, so its silence counts from now.
         if self.sent.is_empty() {
             self.last_received = now;
@@ -301,7 +315,8 @@ impl<'a> RpcStream<'a> {
                 Err(Error::new(Code::TooLarge, error.to_string())),
             );
         }
-        self.sent.insert(self.next, call.reply);
+        let previous = self.sent.insert(self.next, call.reply);
+        assert!(previous.is_none(), "request ids are unique");
         self.next += 1;
     }
 

@@ -106,15 +106,16 @@ impl Security {
             Some(peer) if peer.identity.subject == subject => Ok(()),
             None if !self.is_required() => Ok(()),
             _ if worker.is_some() => refuse(format!(
-                "storage process {id} has not shown the certificate of {subject}"
+                "storage process {id} did not present the certificate of {subject}"
             )),
             Some(peer) => refuse(format!(
-                "the caller says that it is manager {id}, but has the certificate of {}",
+                "the peer claims to be manager {id}, but has the certificate of {}",
                 peer.identity.subject
             )),
             None => refuse(format!(
-                "manager {id} has shown no certificate, which this cluster requires: \
-                 remove the member, then let it join again with an empty data directory and a new manager token"
+                "manager {id} presented no certificate, but this cluster requires one: remove the \
+                 member, then let it join again with an empty data directory and a new manager \
+                 token"
             )),
         }
     }
@@ -124,7 +125,8 @@ impl Security {
         if caller.encrypted || !self.is_required() {
             return Ok(());
         }
-        let text = "this cluster requires TLS: join with a token that `seaworthy cluster token create --role manager` has created since";
+        let text = "this cluster requires TLS: join with a new token from `seaworthy cluster \
+            token create --role manager`";
         Err(Reject::new(Reason::NotProven, text))
     }
 

@@ -114,30 +114,35 @@ pub(super) async fn requests(
     connection: &mut Connection,
     from: NodeId,
 ) -> Result<(), Error> {
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     let max = shared.knobs.forward_len_max;
     let every = shared.knobs.peer_idle_timeout / 4;
     let mut last_sent = shared.env.clock.now();
     loop {
+        assert_eq!(
+            connection.writer.buffered_len(),
+            0,
+            "all responses were flushed"
+        );
         tokio::select! {
             biased; // Responses first: they make room for new requests.
-            Some(reply) = under_way.next() => {
+            Some(reply) = in_flight.next() => {
                 connection.writer.push(Kind::ForwardReply, &limit_size(shared, reply))?;
-                while let Some(Some(more)) = futures::FutureExt::now_or_never(under_way.next()) {
+                while let Some(Some(more)) = futures::FutureExt::now_or_never(in_flight.next()) {
                     connection.writer.push(Kind::ForwardReply, &limit_size(shared, more))?;
                 }
                 connection.writer.flush(|| shared.idle()).await?;
                 last_sent = shared.env.clock.now();
             }
-            frame = connection.reader.next(), if under_way.len() < max => {
+            frame = connection.reader.next(), if in_flight.len() < max => {
                 let Some(frame) = frame? else { return Ok(()) };
-                if under_way.is_empty() {
+                if in_flight.is_empty() {
                     last_sent = shared.env.clock.now();
                 }
                 let forward: Forward = frame.open(Kind::Forward, "a request")?;
-                under_way.push(request(shared, from, forward).await?);
+                in_flight.push(request(shared, from, forward).await?);
             }
-            () = shared.env.clock.sleep_until(last_sent.plus(every)), if !under_way.is_empty() => {
+            () = shared.env.clock.sleep_until(last_sent.plus(every)), if !in_flight.is_empty() => {
                 // Shows the caller that this node is alive, however long the response takes.
                 connection.send(shared, Kind::Ack, &()).await?;
                 last_sent = shared.env.clock.now();

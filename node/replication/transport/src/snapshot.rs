@@ -98,11 +98,16 @@ where
     loop {
         let before = fetch.request.offset;
         let why = match fetch.attempt(&shared).await {
-            Ok(()) => return Ok(()),
+            Ok(()) => {
+                let (stored, size) = (fetch.request.offset, fetch.file.size);
+                assert_eq!(stored, size, "a complete transfer has stored every byte");
+                return Ok(());
+            }
             Err(AttemptError::Fatal(error)) => return Err(error),
             Err(AttemptError::Retry(why)) => why,
         };
         let (now, offset) = (shared.env.clock.now(), fetch.request.offset);
+        assert!(offset >= before, "a transfer never loses progress");
         if offset > before {
             progress = now;
             pauses.reset();
@@ -272,6 +277,7 @@ async fn stream(
 ) -> Result<Result<(), ClientError>, Error> {
     let total = source.total;
     loop {
+        assert!(offset <= total, "a chunk starts within the file");
         let data = match (source.read)(offset, shared.knobs.snapshot_chunk_bytes).await {
             Ok(data) => data,
             Err(error) => return Ok(Err(unreadable(&error.to_string()))),

@@ -149,7 +149,7 @@ pub enum Error {
         error: prost::DecodeError,
     },
     /// A message is too large to send.
-    #[error("a {kind:?} message of {length} bytes is larger than a frame may be ({max} bytes)")]
+    #[error("a {kind:?} message of {length} bytes exceeds the frame size limit ({max} bytes)")]
     TooLarge {
         kind: Kind,
         /// Encoded length, bytes.
@@ -210,6 +210,12 @@ pub fn encode<M: prost::Message>(
     message
         .encode(to)
         .expect("a BytesMut grows as far as prost needs");
+    // With a wrong length, the peer would misread every later frame.
+    assert_eq!(
+        to.len() - start,
+        HEADER_LEN + length,
+        "the header has the length of its frame"
+    );
     let crc = crc32c::crc32c(&to[start + HEADER_LEN..]);
     to[start + 4..start + HEADER_LEN].copy_from_slice(&crc.to_le_bytes());
     Ok(())
@@ -307,6 +313,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             if let Some(frame) = self.ready()? {
                 return Ok(Received::Frame(frame));
             }
+            assert!(
+                self.buffer.len().saturating_sub(HEADER_LEN) <= self.max,
+                "an incomplete frame is within the size limit"
+            );
             if self.buffer.len() / PART_LEN > parts {
                 return Ok(Received::Part);
             }
@@ -400,7 +410,7 @@ async fn with_timeout<T, F: Future<Output = ()>>(
     tokio::select! {
         biased; // Work that finishes at the time limit still counts.
         output = work => output,
-        () = guard() => Err(io::Error::new(io::ErrorKind::TimedOut, "the peer does not read")),
+        () = guard() => Err(io::Error::new(io::ErrorKind::TimedOut, "the peer has stopped reading")),
     }
 }
 
