@@ -70,7 +70,8 @@ impl TopicArchive for ClusterBroker {
             let partition = view.streams().partitions.get(&group);
             let Some(partition) = partition.filter(|partition| partition.restore.is_some()) else {
                 let message =
-                    "this restore has ended: its topic was removed, or another restore has begun";
+                    "this restore was aborted: its topic was removed, or another restore has \
+                     started";
                 return refuse(ErrorCode::UnknownTopicOrPartition, message);
             };
             // The restore could not end, so the operator learns that before the copy.
@@ -91,10 +92,10 @@ impl TopicArchive for ClusterBroker {
                     | ErrorCode::LeaderNotAvailable
                     | ErrorCode::RequestTimedOut
                     // Its first leader has not begun its epoch.
-                    | ErrorCode::FencedLeaderEpoch => (ErrorCode::LeaderNotAvailable, "no leader responds"),
-                    ErrorCode::KafkaStorageError => (code, "its managers are full"),
+                    | ErrorCode::FencedLeaderEpoch => (ErrorCode::LeaderNotAvailable, "the partition leader is unreachable"),
+                    ErrorCode::KafkaStorageError => (code, "its managers are out of disk space"),
                     ErrorCode::InvalidCommitOffsetSize => (code, "too many groups have offsets"),
-                    _ => (ErrorCode::InvalidRequest, "these batches do not continue it"),
+                    _ => (ErrorCode::InvalidRequest, "the batches do not start at the end of the partition"),
                 };
                 refuse(code, format!("partition {number} of topic {topic}: {why}"))
             })

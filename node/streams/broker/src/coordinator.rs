@@ -160,6 +160,10 @@ impl Coordinator {
             let now = self.now();
             let next = {
                 let mut state = lock(&self.state);
+                assert!(
+                    state.held.is_some() || state.waiting.is_empty(),
+                    "no request waits at a coordinator that has resigned"
+                );
                 let answers = state.groups.tick(now);
                 state.deliver(answers);
                 state.timer_at = state.groups.next_deadline();
@@ -188,7 +192,7 @@ impl Coordinator {
             if let Ok(tenure) = self.tenure()
                 && let Err(code) = tenure.write_round().await
             {
-                tracing::debug!("changes of consumer groups are not saved: {code:?}");
+                tracing::debug!("cannot save consumer group changes: {code:?}");
             }
         }
     }
@@ -214,7 +218,8 @@ impl Tenure {
         self.step(|state, now| {
             state.tickets += 1;
             let ticket = state.tickets;
-            state.waiting.insert(ticket, answer);
+            let previous = state.waiting.insert(ticket, answer);
+            assert!(previous.is_none(), "tickets are unique within a tenure");
             let answers = request(&mut state.groups, ticket, now);
             state.deliver(answers);
         })?;
@@ -343,6 +348,11 @@ impl Tenure {
                     state.groups.check_saved(&saved);
                 }
             }
+            let saved_round = *state.saved.borrow();
+            assert!(
+                saved_round <= state.round,
+                "the saved round never goes back"
+            );
             state.saved.send_replace(state.round);
         })
     }
@@ -397,6 +407,10 @@ fn take_entry(changes: &mut Vec<Change>) -> Vec<Change> {
         bytes += change.encoded_len();
         entry.push(change);
     }
+    assert!(
+        !entry.is_empty() || changes.is_empty(),
+        "each entry makes progress"
+    );
     entry
 }
 

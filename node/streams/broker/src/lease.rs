@@ -20,6 +20,11 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 const TRANSFER_BEFORE: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
+// A removed manager is forgotten only after its lease has expired.
+const _: () = assert!(LENGTH.as_secs() < ENDED_AFTER.as_secs());
+// A single failed renewal does not transfer leaderships.
+const _: () = assert!(RENEWAL_INTERVAL.as_secs() + TRANSFER_BEFORE.as_secs() < LENGTH.as_secs());
+
 #[derive(Default)]
 pub(crate) struct Lease {
     until: Mutex<Instant>,
@@ -54,7 +59,8 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             }
             if !has_warned && !shared.lease.is_valid(now) {
                 has_warned = true;
-                tracing::warn!(%error, "this broker refuses records until it reaches a majority of the managers");
+                tracing::warn!(%error, "this broker rejects writes until it can reach a quorum of \
+                    the managers");
             }
             shared.clock.sleep(RETRY_PAUSE).await;
         }

@@ -36,8 +36,7 @@ pub(crate) struct LocalPartition {
     pub(crate) handover: Mutex<Option<Handover>>,
     /// Each snapshot that is being written has a clone.
     pub(crate) readers: Arc<()>,
-    /// The last term in which this node held requests as a new leader, and until when.
-    pub(crate) hold: Mutex<(base::types::Term, rt::Instant)>,
+    pub(crate) hold: Mutex<Hold>,
     /// When a backup has last read from this replica.
     pub(crate) backup_read: Mutex<Option<rt::Instant>>,
     /// How often this node has proposed to add a remote segment.
@@ -53,6 +52,13 @@ impl LocalPartition {
     pub(crate) fn is_frozen(&self) -> bool {
         Arc::strong_count(&self.readers) > 1
     }
+}
+
+/// The last term in which this node held requests as a new leader, and until when.
+#[derive(Debug, Default)]
+pub(crate) struct Hold {
+    pub(crate) term: base::types::Term,
+    pub(crate) until: rt::Instant,
 }
 
 #[derive(Debug)]

@@ -468,7 +468,7 @@ impl Machine {
         }
         match self.save() {
             Err(Failure::Full(reason)) => {
-                tracing::warn!(%reason, "a partition cannot be saved now");
+                tracing::warn!(%reason, "cannot checkpoint a partition; will retry");
                 Ok(())
             }
             Err(Failure::Broken(reason)) => {
@@ -503,7 +503,7 @@ impl Machine {
                 *records = None;
                 return Err(error.to_string());
             }
-            Err(error) => tracing::debug!(%error, "a compacted segment is not used"),
+            Err(error) => tracing::debug!(%error, "discarding a compacted segment"),
         }
         Ok(())
     }

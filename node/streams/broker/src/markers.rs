@@ -219,7 +219,8 @@ async fn end(
             let (number, topic) = (partition.number, &partition.topic);
             tracing::warn!(
                 ?id,
-                "a transaction cannot end without partition {number} of topic {topic}: start its managers, or delete the topic"
+                "a transaction cannot complete while partition {number} of topic {topic} is \
+                 unavailable: start its managers, or delete the topic"
             );
         }
         shared.clock.sleep(RETRY_PAUSE).await;

@@ -55,9 +55,10 @@ impl Reconciler {
             self.tasks.spawn(async move {
                 let moved = move_on(&shared, group, term, &partition, &brokers, me).await;
                 if let Err(error) = moved {
-                    tracing::debug!(%group, %error, "a replica cannot move now, trying again");
+                    tracing::debug!(%group, %error, "cannot move a replica; retrying");
                 }
-                lock(&moving).remove(&group);
+                let was_listed = lock(&moving).remove(&group);
+                assert!(was_listed, "one task at a time moves a partition");
             });
         }
         is_moving
@@ -96,6 +97,11 @@ async fn move_on(
     if step != Step::Report {
         return step.execute(&shared.groups, group).await;
     }
+    // A deposed leader could report members that the group has changed since.
+    assert!(
+        status.is_confirmed,
+        "only a confirmed configuration is reported"
+    );
     let command = Command::PartitionVoters {
         group,
         term,

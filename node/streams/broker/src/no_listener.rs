@@ -17,7 +17,8 @@ pub async fn run_without_listener(control: Arc<dyn ControlGroup>, clock: rt::Clo
         if let Some(command) = next_command(&*control)
             && let Err(error) = control.propose("", &command).await
         {
-            tracing::debug!(%error, "a former broker cannot report now, trying again");
+            tracing::debug!(%error, "cannot report that this manager is no longer a broker; \
+                retrying");
         }
     }
 }

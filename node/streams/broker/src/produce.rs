@@ -34,6 +34,7 @@ use tokio::sync::{Notify, oneshot};
 const BUNDLE_BYTES_MAX: u64 = 64 << 10;
 /// A batch of this size is worth an entry of its own, so it does not wait for others.
 const LONG_BATCH_BYTES: usize = 8 << 10;
+const _: () = assert!((LONG_BATCH_BYTES as u64) < BUNDLE_BYTES_MAX);
 /// Longest wait for earlier bundles. One partition without a quorum must not stall all others.
 const WAIT_MAX: Duration = Duration::from_millis(2);
 
@@ -234,6 +235,11 @@ impl OpenBundle {
             [batch] => batch.clone(),
             batches => batches.concat().into(),
         };
+        assert_eq!(self.bytes, batch.len() as u64, "every batch was counted");
+        assert!(
+            self.batches.len() == 1 || self.bytes <= BUNDLE_BYTES_MAX,
+            "only a single batch may exceed the size of a bundle"
+        );
         let op = shared.with_time(Op::Append(Append { batch }));
         // The requesters may have given up.
         drop(

@@ -31,11 +31,11 @@ pub(crate) fn held_until(shared: &Shared, group: GroupId) -> Option<Instant> {
         return None;
     }
     let (now, mut hold) = (shared.clock.now(), lock(&local.hold));
-    let (held_term, until) = &mut *hold;
-    if *held_term != term {
-        (*held_term, *until) = (term, now.plus(HOLD_MAX));
+    if hold.term != term {
+        hold.term = term;
+        hold.until = now.plus(HOLD_MAX);
     }
-    (now < *until).then_some(*until)
+    (now < hold.until).then_some(hold.until)
 }
 
 /// See [`kafka::Broker::leader_ready`].

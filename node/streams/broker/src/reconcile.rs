@@ -122,7 +122,7 @@ impl Reconciler {
                 self.begin().await
             };
             let pause = pause.unwrap_or_else(|error| {
-                tracing::debug!(%error, "topics cannot be reconciled now, trying again");
+                tracing::debug!(%error, "cannot reconcile topics; retrying");
                 RETRY_PAUSE
             });
             let is_beginning = self.is_beginning;
@@ -309,6 +309,11 @@ impl Reconciler {
 
     /// Stops the groups of partitions that were deleted or have moved, and begins their removal.
     async fn remove_groups(&mut self, streams: &Streams, me: NodeId) -> Result<(), Error> {
+        // A view from before the restart could list a live replica as removed.
+        assert!(
+            self.is_current,
+            "replicas are removed only by a current view"
+        );
         let is_gone = |group: GroupId| is_removed(streams, group, me);
         let must_confirm = |group: GroupId| {
             let partition = streams.partitions.get(&group);
@@ -349,6 +354,10 @@ impl Reconciler {
     }
 
     async fn open(&mut self, group: GroupId, partition: &Partition, status: &Status) {
+        assert!(
+            !self.removals.contains(group),
+            "a replica is not opened during its removal"
+        );
         let voters = partition.founders.iter().map(|node| node.0);
         let conf = ConfState::from((voters.collect::<Vec<_>>(), Vec::new()));
         let local = Arc::new(LocalPartition::default());
@@ -385,7 +394,8 @@ impl Reconciler {
         let opened = self.shared.groups.open(group, machine, membership).await;
         match opened {
             Ok(()) => {
-                lock(&self.shared.locals).insert(group, local);
+                let previous = lock(&self.shared.locals).insert(group, local);
+                assert!(previous.is_none(), "an open partition is not opened again");
                 self.closed.remove(&group);
                 if partition.term == Term(0) && partition.founders.first() == Some(&status.id) {
                     drop(self.shared.groups.campaign(group).await); // The node is stopping.
@@ -484,11 +494,12 @@ impl Reconciler {
             let (changes, clock) = (Arc::clone(&self.shared.changes), self.shared.clock.clone());
             self.tasks.spawn(async move {
                 if let Err(code) = begun.await {
-                    tracing::debug!(%group, ?code, "a leader epoch cannot begin now, trying again");
+                    tracing::debug!(%group, ?code, "cannot start a leader epoch; retrying");
                     // A leader refuses at once, for example during a transfer of its leadership.
                     clock.sleep(RETRY_PAUSE).await;
                 }
-                lock(&beginning).remove(&group);
+                let was_listed = lock(&beginning).remove(&group);
+                assert!(was_listed, "one task at a time begins a leader epoch");
                 changes.send_modify(|count| *count += 1);
             });
         }

@@ -109,7 +109,7 @@ impl Store {
     }
 
     async fn call<T>(&self, timeout: Duration, call: Pending<T>) -> Result<T, Error> {
-        let late = |_| Err(Error::Failed(format!("no answer in {timeout:?}")));
+        let late = |_| Err(Error::Failed(format!("no response within {timeout:?}")));
         let result = self.shared.clock.timeout(timeout, call).await;
         let result = result.unwrap_or_else(late);
         if let Err(Error::Failed(_)) = result {

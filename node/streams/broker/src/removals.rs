@@ -13,7 +13,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) fn warn_failed(group: GroupId, error: &Error) {
-    tracing::warn!(%group, %error, "the files of a removed partition remain; trying again");
+    tracing::warn!(%group, %error, "cannot delete the files of a removed partition; retrying");
 }
 
 enum State {
@@ -28,7 +28,11 @@ pub(crate) struct Removals(BTreeMap<GroupId, State>);
 
 impl Removals {
     pub(crate) fn add(&mut self, group: GroupId, removal: Removal) {
-        self.0.insert(group, State::Running(removal));
+        let previous = self.0.insert(group, State::Running(removal));
+        assert!(
+            matches!(previous, None | Some(State::Failed(_))),
+            "only a failed removal is repeated"
+        );
     }
 
     /// Takes the results that have arrived. Forgets a failed removal unless its group `is_gone`,

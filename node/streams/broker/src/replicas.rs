@@ -102,7 +102,8 @@ pub(crate) async fn add_third_replicas(shared: &Shared, streams: &Streams) {
         let command = Command::TopicAssign { name, assignments };
         // It fails while the cluster is read-only, for example. A later comparison repeats it.
         if shared.control.propose("", &command).await.is_ok() {
-            tracing::info!("topic {topic} gets a third replica: two would tolerate no failure");
+            tracing::info!("adding a third replica to topic {topic}: two replicas tolerate no \
+                failure");
         }
         // The next topic is placed with the new loads.
         return;
@@ -153,7 +154,7 @@ fn assignment(
         None if partition.is_moving() => Ok((group, partition.voters.clone())),
         None => refuse(
             ErrorCode::NoReassignmentInProgress,
-            format!("partition {number} does not move"),
+            format!("partition {number} is not being reassigned"),
         ),
     }
 }

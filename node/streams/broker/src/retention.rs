@@ -51,7 +51,8 @@ pub(crate) async fn run(shared: Arc<Shared>, thread: IoThread) {
         for (group, offset) in expired {
             let op = partition::Op::AdvanceStart(AdvanceStart { offset });
             if let Err(code) = shared.propose_to(group, op).await {
-                tracing::warn!(%group, "a partition keeps old records for now: {code:?}");
+                tracing::warn!(%group, "cannot apply retention to a partition; will retry: \
+                    {code:?}");
             }
         }
         forget_topics(&shared).await;
@@ -99,7 +100,7 @@ async fn expire_offsets(shared: &Shared, coordinates: &mut Option<(Term, Instant
     if let Some(expired) = expired
         && let Err(code) = expired.await
     {
-        tracing::debug!("unused offsets remain for now: {code:?}");
+        tracing::debug!("cannot expire unused offsets; will retry: {code:?}");
     }
 }
 
@@ -183,7 +184,7 @@ async fn forget_topics(shared: &Shared) {
         let ids = ids.into_iter().collect();
         let forgotten = shared.propose(led.group, Op::ForgetTopics(Topics { ids }));
         if let Err(code) = forgotten.await {
-            tracing::debug!("offsets of deleted topics remain for now: {code:?}");
+            tracing::debug!("cannot remove the offsets of deleted topics; will retry: {code:?}");
         }
     }
 }

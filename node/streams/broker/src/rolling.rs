@@ -17,8 +17,14 @@ pub(crate) struct Rolling {
     pub(crate) bytes_max: Option<u64>,
     /// The next save closes it.
     pub(crate) is_due: bool,
-    /// Its first offset, and since when it has records.
-    active: Option<(i64, i64)>,
+    active: Option<ActiveSegment>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ActiveSegment {
+    base_offset: i64,
+    /// Wall-clock time since which it has records.
+    since_ms: i64,
 }
 
 /// Runs as long as the broker.
@@ -74,12 +80,15 @@ fn mark_if_old(local: &LocalPartition, settings: &Settings, now_ms: i64) -> bool
         .earliest_ms(offsets.start);
     let mut rolling = lock(&local.rolling);
     let since_ms = match rolling.active {
-        Some((base, since_ms)) if base == offsets.start => since_ms.min(now_ms),
+        Some(active) if active.base_offset == offsets.start => active.since_ms.min(now_ms),
         Some(_) => now_ms,
         // A restart must not begin the time again.
         None => arrived_ms.unwrap_or(now_ms),
     };
-    rolling.active = Some((offsets.start, since_ms));
+    rolling.active = Some(ActiveSegment {
+        base_offset: offsets.start,
+        since_ms,
+    });
     rolling.is_due = now_ms.saturating_sub(since_ms) >= settings.segment_ms_max();
     rolling.is_due
 }

@@ -168,6 +168,10 @@ impl Claimer {
                 wanted.push(share);
             }
         }
+        assert!(
+            leads || self.absent_since.iter().all(Option::is_none),
+            "only the leader takes over the shares of absent holders"
+        );
         if !wanted.is_empty() {
             let is_fit = leads || self.is_current(group).await;
             if !is_fit || self.claim(group, &wanted).await.is_none() {
@@ -217,7 +221,7 @@ impl Claimer {
         shared.wait_until_applied(is_applied).await.then_some(())?;
         tracing::info!(
             ?shares,
-            "this manager coordinates shares of the consumer groups"
+            "this manager now coordinates a share of the consumer groups"
         );
         for share in shares {
             self.coordinators.all[*share as usize].begin(group, &local, epoch);
@@ -232,7 +236,7 @@ impl Claimer {
             released,
         });
         if let Err(code) = self.shared.propose_as_replica(group, op, None).await {
-            tracing::debug!(?code, "consumer groups cannot be released now");
+            tracing::debug!(?code, "cannot release consumer groups; will retry");
         }
     }
 

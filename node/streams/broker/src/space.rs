@@ -20,6 +20,7 @@ const LOW_BYTES_FACTOR: u64 = 2;
 const QUOTA_REACHED_PERCENT: u128 = 90;
 /// They are accepted again below this share.
 const QUOTA_LEFT_PERCENT: u128 = 85;
+const _: () = assert!(QUOTA_LEFT_PERCENT < QUOTA_REACHED_PERCENT);
 
 /// Disk space that the installation of a snapshot leaves free, bytes. With it the control group
 /// accepts writes. It is less than a fetch leaves, so that what has arrived usually fits.
@@ -52,14 +53,18 @@ pub(crate) async fn run(
         let is_full = free < least;
         // Compaction frees space, so it goes on for longer than producers.
         let is_reserve_near = free < least - knobs.disk_low_bytes / 2;
+        assert!(
+            is_full || !is_reserve_near,
+            "producers stop before compaction does"
+        );
         shared
             .is_reserve_near
             .store(is_reserve_near, Ordering::Relaxed);
         if shared.is_full.swap(is_full, Ordering::Relaxed) != is_full {
             if is_full {
-                tracing::warn!("the disk is nearly full: this broker refuses records");
+                tracing::warn!("the disk is nearly full: this broker rejects writes");
             } else {
-                tracing::info!("this broker accepts records again");
+                tracing::info!("this broker accepts writes again");
             }
         }
         if let Some(quota) = quota {

@@ -97,7 +97,7 @@ impl ClusterBroker {
         let created = info(&self.shared, view.streams(), name, &live);
         created.ok_or_else(|| Refusal {
             code: ErrorCode::RequestTimedOut,
-            message: format!("topic {name} was created, but this manager does not know it yet"),
+            message: format!("topic {name} was created, but is not visible on this manager yet"),
         })
     }
 

@@ -159,7 +159,7 @@ impl TransactionCoordinator for ClusterBroker {
                 && self.markers.may_warn(self.shared.clock.now())
             {
                 let Transactional { id, user, .. } = sender;
-                tracing::warn!(?id, user, "a transaction waits: too many are open");
+                tracing::warn!(?id, user, "a transaction is delayed: too many are open");
             }
             let Outcome::Transaction(number) = added? else {
                 return Err(ErrorCode::UnknownServerError);

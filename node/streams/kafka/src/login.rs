@@ -28,7 +28,7 @@ const REQUEST_BYTES_MAX: usize = 16 << 10;
 const VERSIONS_MAX: usize = 4;
 
 const MALFORMED: &str = "the SASL message is malformed";
-const HINT: &str = "the user name is the id of an API key, the password its text";
+const HINT: &str = "use the id of an API key as the user name, and the key itself as the password";
 
 /// A connection that may send all requests.
 pub(crate) struct Opened {
@@ -291,7 +291,7 @@ impl Login<'_> {
             Ok((envelope, body)) if envelope.api.key == key => Ok((envelope, body)),
             Err(Reply::Close(why)) => Err(Failure::Closed(why)),
             _ => Err(Failure::Closed(
-                "another request came during the login".to_owned(),
+                "unexpected request during SASL authentication".to_owned(),
             )),
         }
     }
@@ -301,7 +301,7 @@ impl Login<'_> {
         let length = self.received.get_u32() as usize;
         if length > REQUEST_BYTES_MAX {
             return Err(Failure::Closed(
-                "a request before the login is longer than 16 KiB".to_owned(),
+                "a request before authentication is larger than 16 KiB".to_owned(),
             ));
         }
         self.fill(length).await?;

@@ -243,7 +243,7 @@ impl Envelope {
             earlier.truncate(start);
             let (name, most) = (self.api.name, ANSWER_BYTES_MAX >> 20);
             return Err(format!(
-                "the answer to {name} is longer than {most} MiB: ask for less at a time"
+                "the response to {name} is larger than {most} MiB: request less data at a time"
             ));
         }
         let length = i32::try_from(earlier.len() - start - 4).expect("the length was checked");

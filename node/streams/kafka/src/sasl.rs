@@ -11,9 +11,9 @@ pub(crate) const SCRAM_512: &str = "SCRAM-SHA-512";
 
 /// Reads the only message of PLAIN. A client cannot act for another user.
 pub(crate) fn read_plain(message: &[u8]) -> Option<Credential> {
-    let (acts_for, rest) = std::str::from_utf8(message).ok()?.split_once('\0')?;
+    let (authzid, rest) = std::str::from_utf8(message).ok()?.split_once('\0')?;
     let (name, password) = rest.split_once('\0')?;
-    (acts_for.is_empty() || acts_for == name).then(|| Credential {
+    (authzid.is_empty() || authzid == name).then(|| Credential {
         name: name.to_owned(),
         proof: Proof::Password(password.to_owned()),
     })
@@ -33,16 +33,16 @@ pub(crate) struct Scram {
 impl Scram {
     pub(crate) fn read_first(message: &[u8]) -> Option<Scram> {
         let (binding, rest) = std::str::from_utf8(message).ok()?.split_once(',')?;
-        let (acts_for, bare) = rest.split_once(',')?;
-        let mut fields = bare.split(',');
+        let (authzid, client_first_bare) = rest.split_once(',')?;
+        let mut fields = client_first_bare.split(',');
         let name = fields.next()?.strip_prefix("n=")?;
         let nonce = fields.next()?.strip_prefix("r=")?;
-        let is_own = acts_for.is_empty() || acts_for.strip_prefix("a=") == Some(name);
+        let is_own = authzid.is_empty() || authzid.strip_prefix("a=") == Some(name);
         (is_own && matches!(binding, "n" | "y")).then(|| Scram {
             name: name.to_owned(),
-            binding: STANDARD.encode(format!("{binding},{acts_for},")),
+            binding: STANDARD.encode(format!("{binding},{authzid},")),
             nonce: nonce.to_owned(),
-            messages: bare.to_owned(),
+            messages: client_first_bare.to_owned(),
         })
     }
 

@@ -205,7 +205,7 @@ async fn serve(
     };
     let opening = Box::pin(login::open(&context, stream, counted));
     let opened = context.clock.timeout(timeout, opening).await;
-    let opened = opened.unwrap_or_else(|_| Err(Failure::Closed("no login in time".to_owned())));
+    let opened = opened.unwrap_or_else(|_| Err(Failure::Closed("authentication timed out".to_owned())));
     match opened {
         Ok(mut opened) => {
             opened.session.listener = listener;
@@ -235,10 +235,10 @@ enum Admission {
 /// A request in progress, or a burst of them.
 struct Pending {
     work: Work,
-    /// The request arrived while authentication was optional, so its rights were not checked.
+    /// The request arrived while authentication was optional, so it was not authorized.
     is_unchecked: bool,
     request_count: usize,
-    _places: Option<OwnedSemaphorePermit>,
+    _permits: Option<OwnedSemaphorePermit>,
 }
 
 enum Work {
@@ -264,8 +264,8 @@ struct Connection {
     received: BytesMut,
     /// Memory for the request that is being received.
     memory: Reservation,
-    /// Its place beyond [`PENDING_LEN_MAX`].
-    place: Option<OwnedSemaphorePermit>,
+    /// The permit that it needs if [`PENDING_LEN_MAX`] requests are already in progress.
+    permit: Option<OwnedSemaphorePermit>,
     /// When the rest of that request must be here. None while nothing of it is, or while the server
     /// does not read.
     until: Option<Instant>,
@@ -284,7 +284,7 @@ impl Connection {
             admission: Admission::Unknown,
             context,
             received: opened.received,
-            place: None,
+            permit: None,
             until: None,
             pending: VecDeque::new(),
             request_count: 0,
@@ -295,9 +295,9 @@ impl Connection {
     /// it.
     async fn run(mut self) -> Result<(), String> {
         loop {
-            let mut has_place = self.has_place()?;
-            while has_place && self.begin_request().await? {
-                has_place = self.has_place()?;
+            let mut has_capacity = self.has_capacity()?;
+            while has_capacity && self.begin_request().await? {
+                has_capacity = self.has_capacity()?;
             }
             let held = match self.admission {
                 Admission::Held { until, .. } => Some(until),
@@ -317,7 +317,7 @@ impl Connection {
                     _ => continue,
                 }
             }
-            let may_read = held.is_none() && has_place && self.has_memory();
+            let may_read = held.is_none() && has_capacity && self.has_memory();
             let is_pipelined = self.request_count > PENDING_LEN_MAX;
             if may_read && is_pipelined && self.received.capacity() < BUFFER_BYTES {
                 self.received.reserve(PIPELINED_BYTES_MAX);
@@ -346,8 +346,8 @@ impl Connection {
     }
 
     /// Whether the next request may be received and begun.
-    fn has_place(&mut self) -> Result<bool, String> {
-        if self.request_count < PENDING_LEN_MAX || self.place.is_some() {
+    fn has_capacity(&mut self) -> Result<bool, String> {
+        if self.request_count < PENDING_LEN_MAX || self.permit.is_some() {
             return Ok(true);
         }
         if self.request_count >= PIPELINED_LEN_MAX {
@@ -358,13 +358,13 @@ impl Connection {
             return Ok(true);
         };
         if key == PRODUCE.to_be_bytes() && length <= PIPELINED_BYTES_MAX {
-            let (places, units) = (
+            let (permits, units) = (
                 Arc::clone(&self.context.pipelined),
                 length.div_ceil(UNIT_BYTES),
             );
-            self.place = places.try_acquire_many_owned(units as u32).ok();
+            self.permit = permits.try_acquire_many_owned(units as u32).ok();
         }
-        Ok(self.place.is_some())
+        Ok(self.permit.is_some())
     }
 
     /// Sends a reply, in one write with those of the following `Produce` requests that are ready.
@@ -424,13 +424,13 @@ impl Connection {
         };
         let is_unchecked = !caller.is_checked() && key != PRODUCE;
         let (memory, count_before) = (self.memory.take(), self.request_count);
-        let mut places = None;
-        self.count_request(&mut places);
+        let mut permits = None;
+        self.count_request(&mut permits);
         let work = if key == PRODUCE {
             let mut burst = Box::new(Burst::new(&self.context, &self.session, memory));
             burst.push(request.clone(), throttle);
             // These were received before the permissions were checked, too.
-            self.extend_burst(&mut burst, request, &mut places);
+            self.extend_burst(&mut burst, request, &mut permits);
             burst.begin(&caller).await;
             Work::Produce(burst)
         } else {
@@ -446,7 +446,7 @@ impl Connection {
             work,
             is_unchecked,
             request_count: self.request_count - count_before,
-            _places: places,
+            _permits: permits,
         });
         Ok(true)
     }
@@ -457,14 +457,14 @@ impl Connection {
         &mut self,
         burst: &mut Burst,
         first: Bytes,
-        places: &mut Option<OwnedSemaphorePermit>,
+        permits: &mut Option<OwnedSemaphorePermit>,
     ) {
         let mut bytes = first.len();
         while self.received.get(4..8) == first.get(..4)
             && let Ok(Some(length)) = self.next_length()
             && self.received.len() >= 4 + length
             && bytes + length <= PIPELINED_BYTES_MAX
-            && self.has_place() == Ok(true)
+            && self.has_capacity() == Ok(true)
             && self.admit(length).is_ok()
             && let Admission::Admitted { throttle, .. } = self.admission
             && burst.try_reserve(length)
@@ -472,18 +472,18 @@ impl Connection {
         {
             bytes += length;
             burst.push(request, throttle);
-            self.count_request(places);
+            self.count_request(permits);
         }
     }
 
-    /// The request that was being received is now in progress. Moves its place to `places`.
-    fn count_request(&mut self, places: &mut Option<OwnedSemaphorePermit>) {
+    /// The request that was being received is now in progress. Moves its permit to `permits`.
+    fn count_request(&mut self, permits: &mut Option<OwnedSemaphorePermit>) {
         self.request_count += 1;
         (self.until, self.admission) = (None, Admission::Unknown);
-        if let Some(place) = self.place.take() {
-            match places {
-                Some(places) => places.merge(place),
-                None => *places = Some(place),
+        if let Some(permit) = self.permit.take() {
+            match permits {
+                Some(permits) => permits.merge(permit),
+                None => *permits = Some(permit),
             }
         }
     }
@@ -503,7 +503,7 @@ impl Connection {
             return Ok(());
         };
         if self.context.caller(&self.session)?.is_checked() && first.is_unchecked {
-            return Err("the cluster requires rights now".to_owned());
+            return Err("the cluster now requires authentication".to_owned());
         }
         Ok(())
     }
@@ -535,7 +535,7 @@ impl Connection {
             Ok(throttle) => Admission::Admitted { key, throttle },
             // The server does not read, so it would not notice that the client is gone.
             Err(_) if now.since(since) > self.context.limits.transfer_max => {
-                return Err("a request has waited too long for its quota".to_owned());
+                return Err("a request was throttled for too long by its quota".to_owned());
             }
             Err(wait) => {
                 self.until = None;
@@ -557,10 +557,10 @@ impl Connection {
             .ok()
             .filter(|length| *length <= longest);
         let length =
-            length.ok_or("a request is longer than the limit, or this is no Kafka client")?;
+            length.ok_or("a request exceeds the size limit, or the client does not use the Kafka protocol")?;
         let key = self.received.get(4..6);
         if length > OTHER_REQUEST_BYTES_MAX && key.is_some_and(|key| key != PRODUCE.to_be_bytes()) {
-            return Err("a request that is not Produce is longer than 2 MiB".to_owned());
+            return Err("a request other than Produce is larger than 2 MiB".to_owned());
         }
         Ok(Some(length))
     }
@@ -654,7 +654,7 @@ impl Connection {
     }
 }
 
-const UNREAD: &str = "the client does not read its answers";
+const UNREAD: &str = "the client is not reading its responses";
 const LATE: &str = "a request did not arrive in time";
 
 /// Waits for a moment; for ever if there is none.

@@ -14,7 +14,7 @@ use stream::topics::TopicId;
 #[error("malformed request: {0}")]
 pub struct Malformed(pub &'static str);
 
-const ENDS: Malformed = Malformed("it ends too early");
+const TRUNCATED: Malformed = Malformed("it is truncated");
 
 /// A request with more items than its reader allows. It gets a [`Wire::refusal`].
 pub const TOO_MANY_ITEMS: Malformed = Malformed("it has too many items: send fewer at a time");
@@ -55,14 +55,14 @@ impl Reader {
         if length <= self.bytes.len() {
             Ok(self.bytes.split_to(length))
         } else {
-            Err(ENDS)
+            Err(TRUNCATED)
         }
     }
 
     fn varint(&mut self) -> Result<u32, Malformed> {
         let mut value = 0_u32;
         for shift in (0..32).step_by(7) {
-            let byte = self.bytes.try_get_u8().map_err(|_| ENDS)?;
+            let byte = self.bytes.try_get_u8().map_err(|_| TRUNCATED)?;
             value |= u32::from(byte & 0x7f).wrapping_shl(shift);
             if byte & 0x80 == 0 {
                 return Ok(value);
@@ -185,7 +185,7 @@ macro_rules! number {
     ($($type:ty, $get:ident, $put:ident;)*) => {$(
         impl Wire for $type {
             fn read(from: &mut Reader) -> Result<Self, Malformed> {
-                from.bytes.$get().map_err(|_| ENDS)
+                from.bytes.$get().map_err(|_| TRUNCATED)
             }
 
             fn write(&self, to: &mut Writer) {
@@ -204,7 +204,7 @@ number! {
 
 impl Wire for TopicId {
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
-        from.bytes.try_get_u128().map(TopicId).map_err(|_| ENDS)
+        from.bytes.try_get_u128().map(TopicId).map_err(|_| TRUNCATED)
     }
 
     fn write(&self, to: &mut Writer) {
@@ -234,10 +234,10 @@ impl Wire for Option<String> {
             return Ok(None);
         };
         if length > TEXT_BYTES_MAX {
-            return Err(Malformed("a text is too long"));
+            return Err(Malformed("a string is too long"));
         }
         let bytes = from.take(length)?;
-        let text = std::str::from_utf8(&bytes).map_err(|_| Malformed("a text is not UTF-8"))?;
+        let text = std::str::from_utf8(&bytes).map_err(|_| Malformed("a string is not UTF-8"))?;
         Ok(Some(text.to_owned()))
     }
 
@@ -256,7 +256,7 @@ impl Wire for String {
     }
 
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
-        Option::read(from)?.ok_or(Malformed("a text is null"))
+        Option::read(from)?.ok_or(Malformed("a string is null"))
     }
 
     fn write(&self, to: &mut Writer) {
@@ -303,7 +303,7 @@ impl<T: Wire> Wire for Option<Vec<T>> {
         };
         // Every value takes at least one byte.
         if length > from.remaining() {
-            return Err(ENDS);
+            return Err(TRUNCATED);
         }
         from.items_left = from.items_left.checked_sub(length).ok_or(TOO_MANY_ITEMS)?;
         // Most arrays have one value. A long one gets memory only for values that are there.

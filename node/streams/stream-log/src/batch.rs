@@ -130,7 +130,7 @@ pub fn check(batch: &[u8]) -> Result<Header, BatchError> {
         return Err(BatchError::Incomplete);
     }
     if batch.len() > header.bytes {
-        return Err(BatchError::Invalid("bytes follow the batch"));
+        return Err(BatchError::Invalid("trailing bytes after the batch"));
     }
     if crc32c::crc32c(&batch[CHECKED_FROM..]) != header.checksum {
         return Err(BatchError::Checksum);

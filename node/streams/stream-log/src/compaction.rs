@@ -343,6 +343,6 @@ fn read_piece(log: &mut StreamLog, offset: i64) -> Result<(Bytes, i64), Error> {
     let piece = log.read_segment(offset, PIECE_BYTES)?;
     let next = batch::before(&piece, i64::MAX).map(|(_, next)| next);
     let at = log.position_of(offset);
-    let missing = || damaged(log.segments[at].base, 0, "the segment ends too early");
+    let missing = || damaged(log.segments[at].base, 0, "the segment is truncated");
     Ok((piece, next.ok_or_else(missing)?))
 }

@@ -58,7 +58,7 @@ fn read(reader: impl Read, bytes_max: usize) -> Result<Vec<u8>, RecordsError> {
 
 fn check_end(rest: &[u8]) -> Result<(), RecordsError> {
     if !rest.is_empty() {
-        return Err(failed("bytes follow the compressed data"));
+        return Err(failed("trailing bytes after the compressed data"));
     }
     Ok(())
 }
@@ -70,7 +70,7 @@ fn open_gzip(mut bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>, RecordsError
 }
 
 fn open_lz4(bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>, RecordsError> {
-    check_end(after_lz4_frame(bytes).ok_or_else(|| failed("this is no whole LZ4 frame"))?)?;
+    check_end(after_lz4_frame(bytes).ok_or_else(|| failed("the LZ4 frame is incomplete"))?)?;
     let (mut decoder, mut out) = (FrameDecoder::new(bytes), Vec::new());
     // The decoder also stops at an empty block.
     while !decoder.get_ref().is_empty() {

@@ -76,7 +76,7 @@ pub struct Retention {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Data that was durable is missing or changed: copy the partition from another replica.
-    #[error("segment file {file} is damaged at byte {position}: {detail}")]
+    #[error("segment file {file} is corrupt at byte {position}: {detail}")]
     Damaged {
         file: String,
         position: u64,
@@ -532,7 +532,7 @@ fn open_segment(dir: &Dir, base: i64, next: Option<i64>, end: i64) -> Result<Kno
     segment
         .file
         .set_len(segment.index.bytes)
-        .map_err(|source| Error::io("cutting a segment", source))?;
+        .map_err(|source| Error::io("truncating a segment", source))?;
     Ok(Known::opened(segment))
 }
 

@@ -23,8 +23,10 @@ pub(crate) struct Writer {
     index: Index,
     /// The last batches of `index`, which are not in the file yet.
     buffer: Vec<u8>,
-    /// The offset after the last batch that was left out, and its leader epoch.
-    skipped: (i64, i32),
+    /// The offset after the last batch that was left out.
+    skipped_end: i64,
+    /// The leader epoch of that batch.
+    skipped_epoch: i32,
 }
 
 /// A complete and durable segment for [`StreamLog::replace`].
@@ -37,13 +39,15 @@ impl Writer {
             file: dir.create(TEMPORARY_NAME).map_err(not_written)?,
             index: Index::new(base),
             buffer: Vec::new(),
-            skipped: (base, 0),
+            skipped_end: base,
+            skipped_epoch: 0,
         })
     }
 
     /// Leaves out the next batch.
     pub(crate) fn skip(&mut self, header: &Header) {
-        self.skipped = (header.next_offset(), header.leader_epoch);
+        self.skipped_end = header.next_offset();
+        self.skipped_epoch = header.leader_epoch;
     }
 
     /// Adds the next batch.
@@ -60,7 +64,7 @@ impl Writer {
     pub(crate) fn finish(mut self) -> Result<Replacement, Error> {
         self.fill_gap()?;
         self.flush()?;
-        debug_assert!(self.buffer.is_empty() && self.index.next >= self.skipped.0);
+        debug_assert!(self.buffer.is_empty() && self.index.next >= self.skipped_end);
         self.file.sync().map_err(not_written)?;
         Ok(Replacement(Segment {
             file: self.file,
@@ -71,7 +75,7 @@ impl Writer {
 
     /// Adds an empty batch for those that were left out.
     fn fill_gap(&mut self) -> Result<(), Error> {
-        let (end, leader_epoch) = self.skipped;
+        let (end, leader_epoch) = (self.skipped_end, self.skipped_epoch);
         while self.index.next < end {
             let count = i32::try_from(end - self.index.next).unwrap_or(i32::MAX);
             self.add(&batch::empty(self.index.next, count - 1, leader_epoch))?;

@@ -71,7 +71,7 @@ impl Segment {
             let position = segment.index.bytes;
             let (header, batch) = segment.batch_at(position, bytes)?;
             if header.base_offset != segment.index.next || header.next_offset() > end {
-                return Err(segment.damaged(position, "the offsets of the batches do not follow"));
+                return Err(segment.damaged(position, "the offsets of the batches are not contiguous"));
             }
             segment.index.add(&header, &batch);
         }
@@ -160,7 +160,7 @@ impl Segment {
     fn batch_at(&self, position: u64, end: u64) -> Result<(Header, Vec<u8>), Error> {
         let left = end.saturating_sub(position);
         if left < HEADER_BYTES as u64 {
-            return Err(self.damaged(position, "the segment ends too early"));
+            return Err(self.damaged(position, "the segment is truncated"));
         }
         let head = self.read_exact(position, HEADER_BYTES as u64)?;
         let header = Header::parse(&head).map_err(|error| self.damaged(position, error))?;

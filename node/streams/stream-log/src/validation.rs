@@ -25,7 +25,7 @@ pub struct ValidBatch {
 pub enum Invalid {
     #[error(transparent)]
     Batch(#[from] BatchError),
-    #[error("the records of the batch are refused: {0}")]
+    #[error("the batch has invalid records: {0}")]
     Records(#[from] RecordsError),
     #[error("record {0} of the batch is missing, malformed or out of order")]
     Record(i32),

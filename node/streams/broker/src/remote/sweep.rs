@@ -44,7 +44,7 @@ impl Sweeper {
                     }
                 }
                 if let Some(error) = results.into_iter().find_map(Result::err) {
-                    tracing::debug!(%error, "unused objects remain for now");
+                    tracing::debug!(%error, "cannot delete unused remote objects; will retry");
                 }
             }
             (self.swept, self.deleted) = Default::default();

@@ -148,7 +148,7 @@ fn copy_saved<'a>(
         ..Saved::default()
     });
     let entries = entries_after(replica, saved.index, saved.term);
-    let entries = entries.ok_or("its log does not continue its saved state")?;
+    let entries = entries.ok_or("its log does not match its saved state")?;
     let (mut next, end, mut log) = (saved.partition.local_start(), saved.partition.end, None);
     if next < end {
         // As the next start of its manager would open it.
@@ -318,7 +318,7 @@ mod tests {
         assert_eq!(copied_end(), Ok(7));
         let view = machine.freeze().unwrap().view.unwrap();
         files::remove(&from.path().join(machine::DIR)).unwrap();
-        assert!(copied_end().unwrap_err().contains("does not continue"));
+        assert!(copied_end().unwrap_err().contains("does not match"));
         // It reads the segment that is still open.
         Machine::write(&view, &target(snapshots.path())).unwrap();
         assert_eq!(copied_end(), Ok(7));

@@ -6,7 +6,7 @@ use crate::server::Context;
 use stream::ErrorCode;
 
 const CODE: i16 = ErrorCode::SecurityDisabled as i16;
-const MESSAGE: &str = "no ACLs: use `seaworthy api-key`";
+const MESSAGE: &str = "ACLs are not supported: use `seaworthy api-key`";
 
 pub(crate) async fn describe(
     _: &Context,

@@ -96,7 +96,7 @@ async fn create_topic(
 ) -> Result<(TopicInfo, Vec<Setting>), Refusal> {
     may_change(header, &topic.name)?;
     if !topic.assignments.is_empty() {
-        let why = "the cluster places the replicas; give their number instead";
+        let why = "manual replica assignment is not supported: specify a replication factor";
         return refuse(ErrorCode::InvalidReplicaAssignment, why);
     }
     let number = |number: i64, code, why: &str| match number {
@@ -173,7 +173,7 @@ pub(crate) async fn delete_topics(
                 }
             }
             (None, ..) => refuse(ErrorCode::UnknownTopicId, "there is no topic with this id"),
-            (Some(_), ..) => refuse(ErrorCode::InvalidRequest, "give a name or an id, not both"),
+            (Some(_), ..) => refuse(ErrorCode::InvalidRequest, "specify a topic name or a topic id, not both"),
         };
         let (error_code, error_message) = outcome(&deleted);
         let name = name.or_else(|| known.cloned());
@@ -199,7 +199,7 @@ pub(crate) async fn create_partitions(
             (Err(refusal), _) => Err(refusal),
             (_, Some(assignments)) if !assignments.is_empty() => refuse(
                 ErrorCode::InvalidReplicaAssignment,
-                "the cluster places the replicas",
+                "manual replica assignment is not supported",
             ),
             _ => {
                 let growing = context.broker.grow_topic(
@@ -421,7 +421,7 @@ fn change(
     if changes.len() > 2 * SETTINGS.len() {
         return refuse(
             ErrorCode::InvalidRequest,
-            "too many changes: name each setting once",
+            "too many changes: specify each setting only once",
         );
     }
     for change in changes.iter().cloned() {
@@ -435,7 +435,7 @@ fn change(
                 settings.insert(change.name, edited);
             }
             _ => {
-                let message = format!("{} is no list: set or delete it", change.name);
+                let message = format!("{} is not a list: set or delete it", change.name);
                 return refuse(ErrorCode::InvalidConfig, message);
             }
         }

@@ -304,7 +304,7 @@ pub(crate) async fn sasl_authenticate(
 ) -> SaslAuthenticateResponse {
     SaslAuthenticateResponse {
         error_code: ErrorCode::IllegalSaslState.number(),
-        error_message: Some("a login needs a new connection".to_owned()),
+        error_message: Some("reconnect to authenticate".to_owned()),
         ..SaslAuthenticateResponse::default()
     }
 }

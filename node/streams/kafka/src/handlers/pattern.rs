@@ -17,7 +17,7 @@ impl Pattern {
             Ok(regex) => Ok(Pattern(regex)),
             Err(error) => refuse(
                 ErrorCode::InvalidRegularExpression,
-                format!("the regular expression {text} cannot be used: {error}"),
+                format!("invalid regular expression {text}: {error}"),
             ),
         }
     }

@@ -323,9 +323,10 @@ fn explain(code: ErrorCode) -> Failure {
     let text = match code {
         ErrorCode::InvalidRecord => "each record of a compacted topic must have a key",
         ErrorCode::InvalidTimestamp => {
-            "a time exceeds message.timestamp.after.max.ms or message.timestamp.before.max.ms"
+            "a timestamp is outside message.timestamp.after.max.ms or \
+             message.timestamp.before.max.ms"
         }
-        ErrorCode::MessageTooLarge => "the batch is longer than max.message.bytes, or than 8 MiB",
+        ErrorCode::MessageTooLarge => "the batch is larger than max.message.bytes or 8 MiB",
         _ => return (code, None),
     };
     (code, Some(text.to_owned()))

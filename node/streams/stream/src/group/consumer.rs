@@ -180,7 +180,7 @@ impl Groups {
                     let hint = "use fewer members, groups or topics";
                     refuse(
                         code,
-                        format!("group {name} has no room for this member: {hint}"),
+                        format!("group {name} cannot accept this member: {hint}"),
                     )
                 })?;
         }
@@ -480,7 +480,8 @@ impl ConsumerGroup {
             return refuse(
                 code,
                 format!(
-                    "member {other} has this group.instance.id: stop it, or wait for the end of its session"
+                    "member {other} has this group.instance.id: stop it, or wait for its session \
+                     to expire"
                 ),
             );
         }

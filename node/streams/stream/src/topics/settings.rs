@@ -97,7 +97,7 @@ const NO_LIMIT: &str = "9223372036854775807";
 const FILES: &str = "No effect: it tunes Kafka's files.";
 const CODEC: &str = "No effect: records keep the compression of their producer.";
 const DURABLE: &str = "No effect: each record is synced before it is acknowledged.";
-const THROTTLE: &str = "No effect: replicas are copied without a limit of speed.";
+const THROTTLE: &str = "No effect: replication is not throttled.";
 const FORMAT: &str = "No effect: all records have the message format 2.";
 
 /// All settings, by name.
@@ -151,30 +151,30 @@ pub const SETTINGS: &[SettingInfo] = &[
         "local.retention.bytes",
         "-2",
         Long(-2),
-        "Bytes of each partition that stay on the disks after they are in remote storage; -2 \
-         for all that retention keeps.",
+        "Bytes per partition kept on local disks after upload to remote storage; -2 to use \
+         retention.bytes.",
         |settings, value| set(&mut settings.local_retention_bytes, limit(value)),
     ),
     obeyed(
         "local.retention.ms",
         "-2",
         Long(-2),
-        "Age up to which records stay on the disks after they are in remote storage, \
-         milliseconds; -2 for all that retention keeps.",
+        "How long records are kept on local disks after upload to remote storage, milliseconds; \
+         -2 to use retention.ms.",
         |settings, value| set(&mut settings.local_retention_ms, limit(value)),
     ),
     obeyed(
         "max.compaction.lag.ms",
         NO_LIMIT,
         Long(1),
-        "Older records are compacted however few they are, milliseconds.",
+        "Maximum time before a record is compacted, regardless of the dirty ratio, milliseconds.",
         |settings, value| set(&mut settings.compaction_lag_ms_max, limit(value)),
     ),
     obeyed(
         "max.message.bytes",
         "1048588",
         Int(0, i32::MAX),
-        "Longest batch, bytes. No topic accepts more than 8 MiB.",
+        "Maximum size of a record batch, bytes. No topic accepts more than 8 MiB.",
         |settings, value| set(&mut settings.message_bytes_max, value.parse().ok()),
     ),
     stored("message.downconversion.enable", "true", Boolean, FORMAT),
@@ -183,27 +183,27 @@ pub const SETTINGS: &[SettingInfo] = &[
         AHEAD,
         "3600000",
         Long(0),
-        "Records whose time is further ahead of the manager's are refused, milliseconds.",
+        "How far a record's timestamp may be ahead of the broker's clock, milliseconds.",
         |settings, value| set(&mut settings.ahead_ms_max, value.parse().ok()),
     ),
     obeyed(
         BEHIND,
         NO_LIMIT,
         Long(0),
-        "Records whose time is further behind the manager's are refused, milliseconds.",
+        "How far a record's timestamp may be behind the broker's clock, milliseconds.",
         |settings, value| set(&mut settings.behind_ms_max, value.parse().ok()),
     ),
     stored(
         DIFFERENCE,
         NO_LIMIT,
         Long(0),
-        "Kafka 3's default for both limits of timestamps.",
+        "Kafka 3's default for both timestamp limits.",
     ),
     obeyed(
         "message.timestamp.type",
         "CreateTime",
         Word(&["CreateTime", "LogAppendTime"]),
-        "Whether records have the time of the producer (CreateTime) or of the manager \
+        "Whether timestamps are set by the producer (CreateTime) or by the broker \
          (LogAppendTime).",
         |settings, value| {
             set(
@@ -216,7 +216,7 @@ pub const SETTINGS: &[SettingInfo] = &[
         "min.cleanable.dirty.ratio",
         "0.5",
         Ratio,
-        "Share of new bytes from which on a partition is compacted again, from 0 to 1.",
+        "Minimum ratio of uncompacted bytes at which a partition is compacted, from 0 to 1.",
         |settings, value| {
             settings.dirty_permille = (value.parse::<f64>().ok()? * 1_000.0) as u64;
             Some(())
@@ -226,15 +226,15 @@ pub const SETTINGS: &[SettingInfo] = &[
         "min.compaction.lag.ms",
         "0",
         Long(0),
-        "Younger records are not compacted, milliseconds.",
+        "Minimum age of a record before it is compacted, milliseconds.",
         |settings, value| set(&mut settings.compaction_lag_ms, value.parse().ok()),
     ),
     obeyed(
         IN_SYNC,
         "1",
         Int(1, i32::MAX),
-        "A record is acknowledged when it is durable on a majority of the replicas. This \
-         setting cannot ask for more.",
+        "A record is acknowledged when it is durable on a quorum of the replicas. This setting \
+         cannot require more.",
         |settings, value| set(&mut settings.in_sync_min, value.parse().ok()),
     ),
     stored("preallocate", "false", Boolean, FILES),
@@ -242,7 +242,7 @@ pub const SETTINGS: &[SettingInfo] = &[
         "remote.log.copy.disable",
         "false",
         Boolean,
-        "Whether no further segments are copied to remote storage.",
+        "Whether uploads of further segments to remote storage are disabled.",
         |settings, value| set(&mut settings.is_upload_paused, boolean(value)),
     ),
     stored(
@@ -262,21 +262,22 @@ pub const SETTINGS: &[SettingInfo] = &[
         "retention.bytes",
         "-1",
         Long(i64::MIN),
-        "Bytes of each partition that are kept; -1 for all.",
+        "Maximum bytes retained per partition; -1 for no limit.",
         |settings, value| set(&mut settings.retention_bytes, limit(value)),
     ),
     obeyed(
         "retention.ms",
         "604800000",
         Long(-1),
-        "How long records are kept, milliseconds; -1 for ever.",
+        "How long records are retained, milliseconds; -1 for no limit.",
         |settings, value| set(&mut settings.retention_ms, limit(value)),
     ),
     obeyed(
         "segment.bytes",
         "1073741824",
         Int(14, i32::MAX),
-        "A segment is closed at this length, but not before 1 MiB, and at 64 MiB at the latest.",
+        "Size at which a segment is rolled, bytes. The effective value is between 1 MiB and 64 \
+         MiB.",
         |settings, value| set(&mut settings.segment_bytes, value.parse().ok()),
     ),
     stored("segment.index.bytes", "10485760", Int(4, i32::MAX), FILES),
@@ -285,14 +286,14 @@ pub const SETTINGS: &[SettingInfo] = &[
         "segment.ms",
         "604800000",
         Long(1),
-        "A segment is closed this long after its first record at the latest, milliseconds.",
+        "Maximum time from a segment's first record until the segment is rolled, milliseconds.",
         |settings, value| set(&mut settings.segment_ms, value.parse().ok()),
     ),
     stored(
         "unclean.leader.election.enable",
         "false",
         Boolean,
-        "No effect: a leader always has all records that were acknowledged.",
+        "No effect: a leader always has all acknowledged records.",
     ),
 ];
 

@@ -201,7 +201,7 @@ async fn a_failing_store_loses_nothing_and_serves_no_damage() {
     flip();
     assert_eq!(cluster.fetch_at(0).await, (UNAVAILABLE, vec![]));
     assert_eq!(cluster.fetch_at(2).await, (0, vec![text(2), text(3)]));
-    cluster.wait_for_problem("is damaged").await;
+    cluster.wait_for_problem("is corrupt").await;
     flip();
     assert_eq!(cluster.fetch_at(0).await, (0, vec![text(0), text(1)]));
     assert_eq!(cluster.remote_info().await.problem, None);
@@ -211,7 +211,7 @@ async fn a_failing_store_loses_nothing_and_serves_no_damage() {
     assert_eq!(cluster.fetch_at(10).await.0, UNAVAILABLE);
     cluster.wait_for_problem("records stay local").await;
     store.edit().mode = Mode::Corrupting;
-    cluster.wait_for_problem("returns other bytes").await;
+    cluster.wait_for_problem("data read back differs").await;
     assert_eq!(cluster.remote_info().await.local_start_offset, 27);
     cluster.expect_offsets(27..50).await;
     store.edit().mode = Mode::Healthy;
