@@ -21,6 +21,7 @@ use rt::storage::Storage;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use stream::backup::Checkpoint;
+use stream::compaction::Compaction;
 use stream_log::batch::{self, Header};
 
 /// Suffix of the names of objects.
@@ -92,8 +93,8 @@ pub struct StoredPartition {
     pub earlier: Vec<EarlierObjects>,
     /// The leader epoch of its last record.
     pub last_epoch: i32,
-    /// How far records, and how far tombstones, were compacted at its checkpoint.
-    pub compacted: (i64, i64),
+    /// [`StoredPartition::compaction`], in its stored form: an array of two offsets.
+    pub(crate) compacted: (i64, i64),
     /// The last applied entry of its group.
     pub index: u64,
 }
@@ -131,6 +132,15 @@ pub(crate) fn rest_of_gap(header: &Header, offset: i64) -> Option<Vec<u8>> {
 }
 
 impl StoredPartition {
+    /// How far records and tombstones were compacted at its checkpoint.
+    pub fn compaction(&self) -> Compaction {
+        let (end, tombstones_end) = self.compacted;
+        Compaction {
+            end,
+            tombstones_end,
+        }
+    }
+
     /// The names of all objects that it needs, in order. It is in the backup called `backup`.
     pub(crate) fn object_names(&self, backup: &str) -> Vec<String> {
         let earlier = self

@@ -317,15 +317,12 @@ impl<'a> Upload<'a> {
     ) -> Self {
         let mut remote = remote.clone();
         remote.timeout = remote.timeout.max(REQUEST_TIMEOUT);
-        let (start, (end, tombstones_end)) = (topics.extent(stored).0.start, stored.compacted);
+        let start = topics.extent(stored).0.start;
         Upload {
             remote,
             target,
             start,
-            compaction: Compaction {
-                end,
-                tombstones_end,
-            },
+            compaction: stored.compaction(),
             sent: 0,
             batches: Vec::new(),
             next: start,
