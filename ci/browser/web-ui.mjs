@@ -277,7 +277,7 @@ check(true, "drained and activated w1");
 // A worker dies.
 process.kill(Number(victim), "SIGKILL");
 await go("");
-await see(/worker w4 is down, for/, { timeout: 90_000 });
+await see(/worker w4 is down \(for/, { timeout: 90_000 });
 await see("worker w4 marked down");
 await see("report → shop");
 await see("Counts are incomplete", { state: "hidden" });

@@ -169,7 +169,7 @@ def test_it_leaves_a_machine_whose_proxy_cannot_start_or_hangs(web):
     control.unlink()  # The proxy exits, and the next one cannot listen.
     control.mkdir()
     second = settled(web, V4, unlike=first)
-    web.cli("floating-ip ls", "its proxy does not run")
+    web.cli("floating-ip ls", "its proxy is not running")
     send_signal(second, b"run-proxy", signal.SIGSTOP)
     settled(web, V4, unlike=second)
     send_signal(second, b"run-proxy", signal.SIGCONT)

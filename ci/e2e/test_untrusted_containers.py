@@ -129,7 +129,7 @@ def test_port_of_a_task_cannot_be_published(machine):
     deploy(machine)
     ports = " ".join(f"--publish {port}:80" for port in range(20000, 20004))
     code, output = machine.try_cli(f"service create thief --image box:1 {ports}")
-    assert code != 0 and "given it to task" in output, output
+    assert code != 0 and "assigned it to task" in output, output
     machine.cli("service create mongo --image box:1 --publish 27017:80")
 
 

@@ -313,7 +313,7 @@ fn a_topic_and_a_partition_are_restored_into_the_running_cluster() {
     let lags = || {
         run(&servers, "cluster health")
             .1
-            .contains("archive of topics")
+            .contains("topic archive")
     };
     until(WAIT_TIMEOUT, "a warning", || lags().then_some(()));
     succeed(&servers, "backup archive --forget");

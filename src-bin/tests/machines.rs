@@ -127,7 +127,7 @@ fn names_a_taken_port_and_volumes_without_backup(machine: &Machine) {
     let (_taken, port) = (TcpListener::bind(address).unwrap(), address.port());
     let flags = format!("-p {port} --replicas 0 --update-monitor 100ms");
     machine.expect(&format!("service create db {flags} -- sleep 1000"), "db ");
-    let reason = format!("its port {port} does not answer on a: another program uses");
+    let reason = format!("its port {port} is unavailable on a: another process uses");
     machine.expect("service explain db", &reason);
     machine.expect(
         "service scale db 0 --wait",

@@ -118,7 +118,7 @@ fn a_ramp_rejects_a_bad_version_and_outlives_its_leader() {
 
     run("service traffic stop web");
     call_until("an operator has limited");
-    call_until_shown("service explain web", "root of failing calls: web");
+    call_until_shown("service explain web", "root cause of failing requests: web");
     run("service traffic resume web --gradual");
     call_until_shown(events, "resume of service web passed at 100 % of the calls");
     run("feature disable shop");

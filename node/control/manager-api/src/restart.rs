@@ -52,7 +52,7 @@ impl Handle {
         if !self.restart.0.is_possible.load(Ordering::Relaxed) {
             let message = "this manager cannot be restarted alone";
             return Err(Error::new(Code::Conflict, message)
-                .hint("it is part of `seaworthy dev`: restart that program"));
+                .hint("it is part of `seaworthy dev`: restart that process"));
         }
         self.restart.0.is_requested.store(true, Ordering::Relaxed);
         self.stop("restart requested").await;

@@ -25,7 +25,8 @@ impl Blueprint {
             && !self.has(holder, Machine::is_worker)
         {
             return Err(format!(
-                "`floating_ip` is {holder}, which is no worker: name the machine that holds the address"
+                "`floating_ip` is {holder}, which is not a worker: name the machine that holds \
+                 the address"
             ));
         }
         if !self.machines.iter().any(Machine::is_manager) {
@@ -58,7 +59,8 @@ impl Blueprint {
         for (volume, machine) in &self.volumes {
             if !self.has(machine, Machine::is_worker) {
                 return Err(format!(
-                    "volume {volume} is on {machine}, which is no worker: change or remove its line"
+                    "volume {volume} is on {machine}, which is not a worker: change or remove \
+                     its line"
                 ));
             }
         }
@@ -86,7 +88,8 @@ impl Blueprint {
             .find(|name| !self.has(name, Machine::is_worker))
         {
             return Err(format!(
-                "`tasks` has {name}, which is no worker: remove `tasks` to let the scheduler decide"
+                "`tasks` has {name}, which is not a worker: remove `tasks` to let the scheduler \
+                 decide"
             ));
         }
         let all = self.services.iter().map(|other| &other.spec);

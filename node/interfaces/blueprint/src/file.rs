@@ -125,7 +125,8 @@ impl Blueprint {
         let format = keys.get("format").and_then(toml::Value::as_integer);
         if let Some(format) = format.filter(|format| *format != FORMAT) {
             return Err(format!(
-                "it has format {format}, but this program reads format {FORMAT}: use the `storm` of the cluster's version"
+                "it has format {format}, but this binary reads format {FORMAT}: use the `storm` \
+                 of the cluster's version"
             ));
         }
         let file: File = toml::from_str(text).map_err(message)?;

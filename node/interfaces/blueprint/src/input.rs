@@ -429,7 +429,7 @@ impl Blueprint {
             }
             assumed.constraints = unmet;
             self.notes.push(format!(
-                "{} needs {wanted}. This is assumed of {fits}; --machines FILE can say otherwise.",
+                "{} needs {wanted}. {fits} is assumed to match; use --machines FILE to override.",
                 spec.name
             ));
         }

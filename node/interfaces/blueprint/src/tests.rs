@@ -235,7 +235,7 @@ fn mistakes_are_named() {
         (
             "m.toml",
             "[[service]]\nname = 'a'\ntasks = ['x']",
-            "no worker",
+            "not a worker",
         ),
     ] {
         let error = load(line, SHOP, &format!("{MACHINES}{more}")).unwrap_err();

@@ -59,7 +59,7 @@ impl<S> AnyAuthority<S> {
         }
         if std::mem::replace(&mut self.has_paused, true) {
             return Poll::Ready(Err(io::Error::other(
-                "too many messages without a valid key",
+                "too many messages without a valid API key",
             )));
         }
         // `h2` hands over the first call, which may have a key, only when it cannot read on.

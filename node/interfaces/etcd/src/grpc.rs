@@ -72,7 +72,7 @@ impl Requests {
                 Some(Err(_)) => return Err(CANCELLED),
                 None if self.received.is_empty() => return Ok(None),
                 None => {
-                    let message = "grpc: the request ends within a message";
+                    let message = "grpc: the request contains a truncated message";
                     return Err(Status::new(Code::Internal, message));
                 }
             }

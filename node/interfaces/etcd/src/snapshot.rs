@@ -39,7 +39,7 @@ pub(crate) async fn snapshot(call: &mut Call, answer: &mut Answer) -> Result<(),
         if blob.is_empty() {
             return Err(Status::new(
                 Code::Internal,
-                "etcdserver: the snapshot file ends early",
+                "etcdserver: the snapshot file is truncated",
             ));
         }
         sent += blob.len() as u64;

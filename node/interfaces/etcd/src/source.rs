@@ -224,7 +224,7 @@ impl Source {
                 return M::decode(call.received.split_to(length).freeze()).map_err(text);
             }
             if !self.receive(call).await? {
-                return Err("the answer is not one of etcd v3".to_owned());
+                return Err("the response is not an etcd v3 response".to_owned());
             }
         }
     }
@@ -251,7 +251,7 @@ impl Source {
         work: impl Future<Output = Result<T, h2::Error>>,
     ) -> Result<T, String> {
         let done = self.clock.timeout(SILENCE_MAX, work).await;
-        done.map_err(|_| "no answer in time")?.map_err(text)
+        done.map_err(|_| "no response in time")?.map_err(text)
     }
 }
 

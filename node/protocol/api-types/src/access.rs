@@ -1,4 +1,4 @@
-//! Whether requests need rights; API keys, and their tokens and certificates.
+//! Whether requests need permissions; API keys, and their tokens and certificates.
 
 use crate::header::{ReadHeader, WriteHeader};
 use access::AuthMode;
@@ -6,7 +6,7 @@ use base::types::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Sets whether requests need rights.
+/// Sets whether requests need permissions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(example = AuthRequest { mode: AuthMode::Warn })]
@@ -14,7 +14,7 @@ pub struct AuthRequest {
     pub mode: AuthMode,
 }
 
-/// Whether requests need rights.
+/// Whether requests need permissions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuthAnswer {
     pub mode: AuthMode,
@@ -22,24 +22,24 @@ pub struct AuthAnswer {
     /// has created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<String>,
-    /// The certificates of the authority as PEM, for Kafka clients and other programs.
+    /// The CA certificates as PEM, for Kafka clients and other programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<String>,
-    /// Nodes that may still need the previous authority after `RotateKeys`.
+    /// Nodes that may still need the previous CA after `RotateKeys`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rotation_waits_for: Vec<String>,
     #[serde(flatten)]
     pub fresh: ReadHeader,
 }
 
-/// Makes the cluster read-only, or ends this.
+/// Makes the cluster read-only, or writable again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(example = ReadOnlyRequest::default())]
 pub struct ReadOnlyRequest {
     pub read_only: bool,
     /// After this time the cluster accepts writes again by itself, milliseconds. By default it
-    /// stays read-only until a request ends it.
+    /// stays read-only until a request makes it writable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub ttl_ms: Option<u64>,
@@ -52,7 +52,7 @@ pub struct ReadOnlyAnswer {
     /// Since when, milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<u64>,
-    /// When it ends by itself, milliseconds since the Unix epoch.
+    /// When it expires, milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until_ms: Option<u64>,
     #[serde(flatten)]
@@ -64,7 +64,7 @@ pub struct ReadOnlyAnswer {
 #[serde(deny_unknown_fields, default)]
 #[schemars(example = KeysRequest::default())]
 pub struct KeysRequest {
-    /// Instead, refuses certificates of the previous authority from now on. Nodes that have no new
+    /// Instead, refuses certificates of the previous CA from now on. Nodes that have no new
     /// one need a join token.
     pub finish: bool,
 }
@@ -157,8 +157,8 @@ pub struct ApiKeysAnswer {
 #[serde(deny_unknown_fields, default)]
 #[schemars(example = SignedTokenRequest::default())]
 pub struct SignedTokenRequest {
-    /// Time to live, milliseconds; one hour by default, at most 24 hours. The token ends no later
-    /// than the caller's own credential.
+    /// Time to live, milliseconds; one hour by default, at most 24 hours. The token expires no
+    /// later than the caller's own credential.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1_000, max = 86_400_000))]
     pub ttl_ms: Option<u64>,
@@ -169,7 +169,7 @@ pub struct SignedTokenRequest {
 pub struct SignedTokenIssued {
     /// For the header `Authorization: Bearer TOKEN`.
     pub token: String,
-    /// Id of the API key whose rights it has.
+    /// Id of the API key whose permissions it has.
     pub key_id: String,
     pub user: String,
     pub expires_ms: u64,
@@ -182,8 +182,8 @@ pub struct SignedTokenIssued {
 pub struct CertificateRequest {
     /// A PKCS#10 request for an ECDSA key over P-256, as PEM. Names in it are ignored.
     pub signing_request: String,
-    /// Time to live, milliseconds; 24 hours by default, at most 366 days. The certificate ends no
-    /// later than the caller's own credential.
+    /// Time to live, milliseconds; 24 hours by default, at most 366 days. The certificate expires
+    /// no later than the caller's own credential.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1_000, max = 31_622_400_000_u64))]
     pub ttl_ms: Option<u64>,
@@ -192,9 +192,9 @@ pub struct CertificateRequest {
 /// A client certificate. The cluster does not store it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CertificateIssued {
-    /// The certificate, then those of the authority, as PEM.
+    /// The certificate, then those of the CA, as PEM.
     pub certificate: String,
-    /// Id of the API key whose rights it has.
+    /// Id of the API key whose permissions it has.
     pub key_id: String,
     pub user: String,
     pub expires_ms: u64,

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A snapshot for a backup. Its file can be read until nobody has read it for ten minutes.
+/// A snapshot for a backup. Its file can be read until it has been idle for ten minutes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupSnapshot {
     pub cluster_id: ClusterId,
@@ -83,7 +83,7 @@ pub struct CutRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CutStep {
-    /// On the leader of the committed offsets. Delays the ends of transactions for about a second.
+    /// On the leader of the committed offsets. Delays transaction completion for about a second.
     Offsets,
     /// On each leader of partitions.
     Partitions,
@@ -160,7 +160,7 @@ pub struct BackupPartition {
     /// HTTP address of its last leader; absent if it has had none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader_http: Option<String>,
-    /// Id of the restore that fills it. Until that ends, it cannot be copied.
+    /// Id of the restore that fills it. Until that finishes, it cannot be copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<u64>,
 }

@@ -77,7 +77,7 @@ pub struct RebalanceAnswer {
     pub moves: Vec<PartitionMove>,
 }
 
-/// A change of a partition. The brokers have their names; the first one should lead.
+/// A change of a partition. Brokers are given by name; the first is the preferred leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PartitionMove {
     pub topic: String,

@@ -108,7 +108,7 @@ pub struct MemberInfo {
     /// Whether the leader had recent contact with the member. Only the leader reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active: Option<bool>,
-    /// The member's program. Absent if the responding node is not connected to the member.
+    /// The member's binary. Absent if the responding node is not connected to the member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<Release>,
 }
@@ -293,7 +293,7 @@ pub struct LiveAnswer {
 /// Statistics of a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct StatsAnswer {
-    /// Version of the program.
+    /// Version of the binary.
     pub version: String,
     pub uptime_ms: u64,
     /// Status of the node, for people: the fields may change.
@@ -341,7 +341,7 @@ pub struct HttpStats {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ProcessStats {
     pub pid: u32,
-    /// Processor time so far, of all cores.
+    /// CPU time so far, of all cores.
     pub cpu_seconds: f64,
     /// Bytes written to disks so far.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,4 +1,4 @@
-//! What can be wrong with a cluster. This one list feeds `/health`, `cluster health`, the web page,
+//! What can be wrong with a cluster. This one list feeds `/health`, `cluster health`, the web UI,
 //! and the metric `seaworthy_health_conditions` for alerts.
 
 use crate::cluster::{DiskSpace, HealthStatus, ManagerHealth};
@@ -114,7 +114,7 @@ const EXPLAIN: &str = "seaworthy service explain NAME";
 kinds! {
     /// The manager knows no leader.
     NoLeader "no_leader": Failure Raft "NoLeader", MANAGER,
-        "start managers until a majority runs, then: seaworthy cluster partitions";
+        "start managers until quorum is restored, then: seaworthy cluster partitions";
     /// The manager does not respond.
     ManagerUnreachable "manager_unreachable": Failure Managers "ManagerDown", MANAGER,
         "on its machine: systemctl status seaworthy-manager";
@@ -126,17 +126,17 @@ kinds! {
         "on its machine: journalctl -u seaworthy-manager";
     /// The manager is starting or rejoining, or may belong to another cluster.
     ManagerNotReady "manager_not_ready": Failure Raft "Degraded", MANAGER, DIAGNOSE;
-    /// The manager and the leader cannot call each other.
+    /// The manager and the leader cannot reach each other.
     ManagerCutOff "manager_cut_off": Failure Raft "ManagerCutOff", MANAGER,
         "seaworthy cluster partitions";
-    /// A write to the manager's disk does not end, or the manager cannot keep up with the log.
+    /// A write to the manager's disk is stalled, or the manager cannot keep up with the log.
     DiskStalled "disk_stalled": Failure Storage "SlowDisk", MANAGER,
-        "check its disk; if it leads: seaworthy cluster transfer";
+        "check its disk; if it is the leader: seaworthy cluster transfer";
     /// The manager's disk is so full that it refuses writes.
     DiskFull "disk_full": Failure Storage "ReadOnly", MANAGER, FREE_SPACE;
     /// The manager refuses records, because of its disk or its size quota.
     BrokerFull "broker_full": Failure Storage "RecordsRefused", MANAGER,
-        "free space, or keep less: seaworthy topic set TOPIC retention.ms=N";
+        "free disk space, or reduce retention: seaworthy topic set TOPIC retention.ms=N";
     /// The manager has lost the log of its partitions, and serves none of its replicas.
     PartitionsLost "partitions_lost": Failure Storage "Degraded", MANAGER,
         "check that its disks are mounted, and restart it; or start it with an empty data directory";
@@ -150,15 +150,15 @@ kinds! {
     /// An operator has set a degradation level.
     Degradation "degradation": Failure Api "Degraded", MANAGER,
         "seaworthy cluster degradation set normal";
-    /// Anybody who reaches the manager has all rights.
+    /// Anyone who can reach the manager has admin access.
     Exposed "exposed": Failure Api "Degraded", MANAGER, "seaworthy cluster auth --help";
     /// Partitions of the topic have no leader.
     TopicUnavailable "topic_unavailable": Failure Topics "TopicUnavailable",
         ["topic is unavailable", "topics are unavailable"], INSPECT_TOPIC;
     /// Partitions of the topic accept no records, because their managers are full.
     RecordsRefused "records_refused": Failure Topics "RecordsRefused",
-        ["topic refuses records", "topics refuse records"],
-        "free space, or keep less: seaworthy topic set NAME retention.ms=N";
+        ["topic rejects writes", "topics reject writes"],
+        "free disk space, or reduce retention: seaworthy topic set NAME retention.ms=N";
     /// A majority of the volume's replicas was removed or wiped.
     VolumeLost "volume_lost": Failure Workers "VolumeUnavailable",
         ["volume has lost its quorum", "volumes have lost their quorum"],
@@ -176,9 +176,9 @@ kinds! {
     /// No task of the service runs on a worker that responds.
     ServiceDown "service_down": Failure Services "ServiceDown",
         ["service is down", "services are down"], EXPLAIN;
-    /// More than 5 % of the calls to the service fail.
+    /// More than 5% of the requests to the service fail.
     CallsFail "calls_fail": Failure Services "ServiceFails",
-        ["service fails calls", "services fail calls"], EXPLAIN;
+        ["service has failing requests", "services have failing requests"], EXPLAIN;
     /// A task of the service has exited repeatedly, and has not run for long since.
     TaskCrashLoop "task_crash_loop": Failure Services "Degraded",
         ["service keeps crashing", "services keep crashing"], "seaworthy service logs NAME";
@@ -188,7 +188,8 @@ kinds! {
     /// A disk of the worker is full, or the worker cannot write its state.
     WorkerDiskFull "worker_disk_full": Failure Workers "WorkerDegraded",
         ["worker has a full disk or volume", "workers have full disks or volumes"],
-        "free space; if its own disk is full, until then: seaworthy node drain NAME";
+        "free disk space; if the worker's own disk is full, drain it meanwhile: seaworthy node \
+         drain NAME";
     /// A firewall blocks the worker's containers, or their network cannot be set up.
     ContainerNetwork "container_network": Failure Workers "WorkerDegraded",
         ["worker has no container network", "workers have no container network"],
@@ -200,7 +201,7 @@ kinds! {
     /// The manager has found corrupt or missing data within the last hour.
     Corruption "corruption": Warning Storage "Corruption",
         ["manager found corrupt data", "managers found corrupt data"],
-        "its log names the file; check that disk, then: seaworthy cluster verify";
+        "its log shows which file; check that disk, then: seaworthy cluster verify";
     /// The worker was marked down.
     WorkerDown "worker_down": Warning Workers "WorkerDown",
         ["worker is down", "workers are down"], INSPECT_NODE;
@@ -209,11 +210,11 @@ kinds! {
         ["worker is not responding", "workers are not responding"], INSPECT_NODE;
     /// A published port, a route or the network of containers does not work on the worker.
     WorkerDegraded "worker_degraded": Warning Workers "WorkerDegraded",
-        ["worker lacks ports", "workers lack ports"],
+        ["worker has unavailable ports", "workers have unavailable ports"],
         "free the port on its machine, or publish another one";
     /// The volume has fewer than three current replicas.
     VolumeDegraded "volume_degraded": Warning Workers "VolumeAtRisk",
-        ["volume lacks replicas", "volumes lack replicas"], INSPECT_VOLUME;
+        ["volume is under-replicated", "volumes are under-replicated"], INSPECT_VOLUME;
     /// A replica of the volume has corrupt blocks that are not repaired yet.
     VolumeCorrupt "volume_corrupt": Warning Workers "VolumeAtRisk",
         ["volume has corrupt blocks", "volumes have corrupt blocks"],
@@ -227,7 +228,7 @@ kinds! {
         "give its worker CAP_SYS_RESOURCE and reboot, or: seaworthy volume move NAME NODE";
     /// The disk with the worker's replicas is nearly full.
     StorageDiskLow "storage_disk_low": Warning Workers "VolumeAtRisk",
-        ["worker lacks space for replicas", "workers lack space for replicas"],
+        ["worker is low on space for replicas", "workers are low on space for replicas"],
         "free space on its machine, or delete files in its volumes; see: seaworthy volume ls";
     /// Only one machine can hold the floating IP, or a restore has disabled it.
     FloatingIpDegraded "floating_ip_degraded": Warning Workers "Degraded",
@@ -244,24 +245,24 @@ kinds! {
         "seaworthy service rebalance NAME";
     /// An uploaded image of the service has too few copies, and workers fail to make more.
     ImageCopiesMissing "image_copies_missing": Warning Services "Degraded",
-        ["service lacks copies of its image", "services lack copies of their images"],
+        ["service has an under-replicated image", "services have under-replicated images"],
         "free disk space, start a worker that has it, or push it again; see: seaworthy image ls";
     /// The renewal of a route's certificate has failed. The old one is valid for more than a week.
     RenewalFails "renewal_fails": Warning Services "Degraded",
         ["service cannot renew a certificate", "services cannot renew certificates"], EXPLAIN;
-    /// Partitions of the topic lack a replica.
+    /// Partitions of the topic are under-replicated.
     UnderReplicated "under_replicated": Warning Topics "TopicUnderReplicated",
-        ["topic lacks replicas", "topics lack replicas"], INSPECT_TOPIC;
+        ["topic is under-replicated", "topics are under-replicated"], INSPECT_TOPIC;
     /// The schedule has had no good backup for two intervals, or only the other site has one.
     BackupOverdue "backup_overdue": Warning Managers "BackupOverdue",
         ["backup is overdue"; 2], "seaworthy backup schedule show";
-    /// The last scheduled or manual backup has failed, or a restore has ended the schedule.
+    /// The last scheduled or manual backup has failed, or a restore has stopped the schedule.
     BackupFailed "backup_failed": Warning Managers "BackupFailed",
         ["backup has failed", "backups have failed"],
         "fix the cause and repeat the backup; see: seaworthy backup schedule show";
     /// `backup archive` has stopped, or cannot keep up with the topics.
     ArchiveLags "archive_lags": Warning Topics "ArchiveLags",
-        ["archive of topics lags"; 2], "on its machine: journalctl -u seaworthy-archive";
+        ["topic archive is lagging"; 2], "on its machine: journalctl -u seaworthy-archive";
     /// The promotion, demotion or removal of the machine has taken more than ten minutes.
     RoleChangeStuck "role_change_stuck": Warning Managers "Degraded",
         ["role change is stuck", "role changes are stuck"],
@@ -270,7 +271,7 @@ kinds! {
     ManagerBehind "manager_behind": Warning Managers "ManagerBehind", MANAGER, DIAGNOSE;
     /// Clients of the manager wait for memory again and again.
     MemoryShort "memory_short": Warning Api "MemoryShort", MANAGER,
-        "find clients that do not read their answers, or raise `limits.memory_bytes`";
+        "find clients that do not read their responses, or raise `limits.memory_bytes`";
     /// The manager has repeatedly failed to deliver a notification or a heartbeat.
     WebhookFails "webhook_fails": Warning Api "WebhookFails",
         ["manager cannot notify a webhook", "managers cannot notify a webhook"],
@@ -283,7 +284,7 @@ kinds! {
     DiskFullSoon "disk_full_soon": Warning Storage "DiskFullSoon", MANAGER, FREE_SPACE;
     /// `kv import` is running, or was interrupted.
     Importing "importing": Warning Storage "Degraded", MANAGER,
-        "unless it is running, repeat it, or: seaworthy kv import --cancel";
+        "if the import is not running, run it again, or: seaworthy kv import --cancel";
     /// The cluster has two voters.
     TwoVoters "two_voters": Warning Managers "QuorumLost",
         ["cluster has only two voters"; 2], "add a third manager: seaworthy cluster invite";
@@ -306,7 +307,7 @@ impl ConditionKind {
         }
     }
 
-    /// Says how many objects have this condition, without their names.
+    /// States how many objects have this condition, without their names.
     pub fn count(self, count: usize) -> String {
         format!("{count} {}", self.info().words[usize::from(count != 1)])
     }
@@ -323,7 +324,7 @@ pub fn status_of<'c>(conditions: impl IntoIterator<Item = &'c HealthCondition>) 
     statuses.max().unwrap_or(HealthStatus::Healthy)
 }
 
-/// The conditions of the managers themselves, from their answers.
+/// The conditions of the managers themselves, from their responses.
 pub fn of_managers(managers: &[ManagerHealth]) -> Vec<HealthCondition> {
     let answers = managers
         .iter()
@@ -402,7 +403,7 @@ mod tests {
             ConditionKind::RecordsRefused.of("b", ""),
             ConditionKind::WorkerDown.of("w1", ""),
         ];
-        let expected = "1 manager needs attention, 2 topics refuse records, and more";
+        let expected = "1 manager needs attention, 2 topics reject writes, and more";
         assert_eq!(headline(&all, true), expected);
         assert_eq!(status_of(&all), HealthStatus::Degraded);
         assert_eq!(status_of(&all[4..]), HealthStatus::Healthy);

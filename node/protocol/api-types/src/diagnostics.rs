@@ -13,16 +13,16 @@ pub struct ManagerLogAnswer {
     pub lines: Vec<String>,
 }
 
-/// Processor time by thread.
+/// CPU time by thread.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProfileAnswer {
     /// Time between the two measurements.
     pub duration_ms: u64,
-    /// The busiest first. Threads that have ended meanwhile are missing.
+    /// The busiest first. Threads that have exited meanwhile are missing.
     pub threads: Vec<ThreadProfile>,
 }
 
-/// The processor time of a thread during a profile, in steps of 10 ms.
+/// The CPU time of a thread during a profile, in steps of 10 ms.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ThreadProfile {
     /// Id of the operating system, as for `perf record --tid`.
@@ -31,6 +31,6 @@ pub struct ThreadProfile {
     pub user_ms: u64,
     /// Time in the kernel.
     pub system_ms: u64,
-    /// Time in which it could run, but had no processor. Zero if the system does not report it.
+    /// Time in which it could run, but waited for a CPU. Zero if the system does not report it.
     pub delayed_ms: u64,
 }

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 pub struct ExplainAnswer {
     /// A summary in a few sentences.
     pub summary: Vec<String>,
-    /// Where failing calls begin: at this service, or at those that it calls, directly or not.
+    /// Where request failures originate: at this service, or at those that it calls, directly or
+    /// not.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roots: Vec<crate::slo::CascadeRoot>,
     /// Published ports on which workers cannot listen.
@@ -20,8 +21,8 @@ pub struct ExplainAnswer {
     /// The certificates that the cluster orders for its routes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<RouteCertificate>,
-    /// Tasks by slot, the newest of a slot first, including recently ended ones. If there are too
-    /// many, tasks with problems are kept.
+    /// Tasks by slot, the newest of a slot first, including recently finished ones. If there are
+    /// too many, tasks with problems are kept.
     pub tasks: Vec<TaskExplained>,
     /// Number of tasks left out of `tasks`.
     #[serde(default)]
@@ -60,7 +61,7 @@ pub struct ClosedPort {
 impl std::fmt::Display for ClosedPort {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (port, nodes, reason) = (self.port, self.nodes.join(", "), &self.reason);
-        write!(out, "its port {port} does not answer on {nodes}: {reason}")
+        write!(out, "its port {port} is unavailable on {nodes}: {reason}")
     }
 }
 

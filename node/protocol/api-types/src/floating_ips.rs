@@ -10,7 +10,7 @@ use std::net::IpAddr;
 #[serde(deny_unknown_fields)]
 #[schemars(example = FloatingIpRequest::default())]
 pub struct FloatingIpRequest {
-    /// The name of a program in `/etc/seaworthy/floating-ip.d` that routes the address to the
+    /// The name of an executable in `/etc/seaworthy/floating-ip.d` that routes the address to the
     /// machine on which it runs. Default: gratuitous ARP or neighbour advertisements.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hook: Option<String>,

@@ -33,7 +33,7 @@ pub struct NodeInfo {
     pub status: String,
     /// HTTP address, `host:port`.
     pub address: String,
-    /// The node's program. Absent for a manager to which the responding node is not connected.
+    /// The node's binary. Absent for a manager to which the responding node is not connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<Release>,
     /// Only present for workers.
@@ -60,7 +60,7 @@ pub struct WorkerInfo {
     pub capacity: Amounts,
     /// Resources reserved by tasks.
     pub reserved: Amounts,
-    /// Tasks on the worker that have not ended.
+    /// Tasks on the worker that have not finished.
     pub tasks: u64,
     /// Epoch of the current session.
     pub epoch: Epoch,
@@ -82,7 +82,7 @@ pub struct WorkerInfo {
 pub struct NodeAnswer {
     #[serde(flatten)]
     pub node: NodeInfo,
-    /// Tasks on the node that have not ended.
+    /// Tasks on the node that have not finished.
     pub tasks: Vec<TaskInfo>,
     #[serde(flatten)]
     pub fresh: ReadHeader,

@@ -67,7 +67,7 @@ pub enum Class {
     IdempotentWrite,
     /// Changes the replicated state. A client session prevents that it is applied twice.
     SessionWrite,
-    /// Reads a partition or a consumer group. Only the manager that leads it can do that. Others
+    /// Reads a partition or a consumer group. Only its leader can do that. Others
     /// return the error `not_leader`, which names that manager.
     PartitionRead,
     /// Changes a partition or a consumer group, as [`Class::PartitionRead`] reads it. Repeating it
@@ -193,14 +193,14 @@ pub enum Role {
 /// What an operation needs besides its role. Checked in `api/src/access`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExtraRight {
-    /// The rights for what the tasks of the specification in the body get, such as
+    /// The permissions for what the tasks of the specification in the body use, such as
     /// `host-commands`.
     Spec,
     /// The same for the specification to which the service returns.
     PreviousSpec,
     /// The same for each specification in a series of changes.
     SpecsOfChanges,
-    /// `exec` for the service of the task, and the rights for what the task has got.
+    /// `exec` for the service of the task, and the permissions for what the task uses.
     Exec,
     /// `secret-values` for the secret.
     SecretValue,
@@ -208,12 +208,12 @@ pub enum ExtraRight {
     ForcedRemoval,
     /// `read` for the topic in the body; without one, for all topics.
     TopicOfBody,
-    /// `tokens` for the token of a worker, all rights for that of a manager, which could give
-    /// itself all rights.
+    /// `tokens` for the token of a worker, admin for that of a manager, which could grant
+    /// itself any permission.
     TokenOfBody,
     /// `tokens`: the operation lets others in, or keeps them out.
     Tokens,
-    /// All rights: the operation can give them to everybody.
+    /// Admin permissions: the operation can grant them to anyone.
     AllRights,
     /// `replicate`. It is sufficient without the role.
     Replicate,

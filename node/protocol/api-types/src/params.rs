@@ -351,7 +351,7 @@ params! {
     SECRET: String = Path "name", example("key");
     /// Id of the task.
     TASK: TaskId = Path "id", example("7");
-    /// Id of the program, from the response to its start.
+    /// Id of the exec session, from the response to its start.
     EXEC: u64 = Path "exec", example("1");
     /// Id of the token.
     TOKEN: u64 = Path "id", example("5");
@@ -384,7 +384,7 @@ params! {
     IF_MOD_REVISION: Revision = Query "if_mod_revision";
     /// Write only if the key does not exist.
     IF_ABSENT: bool = Query "if_absent";
-    /// Lease to attach to the key. The key is deleted when the lease ends.
+    /// Lease to attach to the key. The key is deleted when the lease expires or is revoked.
     LEASE: LeaseId = Query "lease";
     /// Return the previous records.
     PREV: bool = Query "prev";
@@ -454,9 +454,9 @@ params! {
     /// machine is dead: otherwise they run twice.
     FORCE: bool = Query "force";
 
-    /// Accept the loss of the records whose only copies are on removed managers.
+    /// Accept the loss of the records whose only replicas are on removed managers.
     LOSE_RECORDS: bool = Query "lose_records";
-    /// Answer only with all changes that are committed by now. That needs a majority.
+    /// The response must include every change committed so far. This needs a quorum.
     LINEARIZABLE: bool = Query "linearizable";
 
     /// Output stream; `stdout` by default.
@@ -532,7 +532,7 @@ params! {
     INCARNATION: Incarnation = Header "Seaworthy-Incarnation";
     /// Version of the assignments that the worker has; 0 for none.
     ASSIGNMENTS_VERSION: u64 = Query "assignments_version", required(), example("0");
-    /// Index of the last answer. 0: everything.
+    /// Index of the last response. 0: everything.
     ENDPOINTS_INDEX: u64 = Query "after", required(), example("0");
     /// Longest time to wait for news, milliseconds; at most 60000, 0 by default.
     WAIT_MS: u64 = Query "wait_ms";

@@ -27,7 +27,7 @@ pub struct MemberLink {
     /// HTTP address, `host:port`.
     pub http: String,
     pub is_voter: bool,
-    /// Why it did not answer a request to its peer address. Null if it did.
+    /// Why it did not respond to a request to its peer address. Null if it did.
     pub error: Option<String>,
 }
 
@@ -104,7 +104,7 @@ pub struct ReplicaState {
     pub start_offset: i64,
     pub end_offset: i64,
     /// Sum of the hashes of the requested batches before `next_offset`, hex. Null if the first one
-    /// is gone or damaged.
+    /// is missing or corrupt.
     pub records_hash: Option<String>,
     /// A request reads about 4 MiB. The next one continues here.
     pub next_offset: i64,

@@ -47,7 +47,7 @@ pub struct ServiceInfo {
     pub updated_tasks: u64,
     /// Tasks that have completed and will not be replaced.
     pub completed_tasks: u64,
-    /// Tasks that have not ended, by state; lost tasks count as `lost`, those between two attempts
+    /// Unfinished tasks, by state; lost tasks count as `lost`, those between two attempts
     /// as `restarting`.
     pub tasks_by_state: BTreeMap<String, u64>,
     /// True when all tasks are up to date and no rollout, rebalance or removal is in progress.
@@ -55,13 +55,13 @@ pub struct ServiceInfo {
     /// Present from a task's third crash in a row until it has run for a while. Watches omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crash_loop: Option<String>,
-    /// True when the service was removed, but some of its tasks have not ended.
+    /// True when the service was removed, but some of its tasks have not stopped.
     pub removing: bool,
     /// True while replicas are moved for a better spread.
     #[serde(default)]
     pub rebalancing: bool,
     pub rollout: RolloutInfo,
-    /// Present while an operator lets in only a part of its calls.
+    /// Present while an operator admits only a part of its traffic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admitted: Option<service::status::AdmittedShare>,
     /// Version that a rollback would restore, if any.
@@ -89,7 +89,7 @@ pub struct RolloutInfo {
     pub failures: u32,
     /// Number of completed steps, of a canary or of a ramp.
     pub canary: u32,
-    /// Share of the calls for the current version while tasks of another one run.
+    /// Share of the traffic for the current version while tasks of another one run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current_percent: Option<u32>,
 }
@@ -140,7 +140,7 @@ pub struct TaskInfo {
     pub node_id: Option<WorkerId>,
     /// State last reported by the worker.
     pub state: State,
-    /// True while the worker restarts the process of a `running` task: it ended, or is not healthy
+    /// True while the worker restarts the process of a `running` task: it exited, or is not healthy
     /// again yet.
     #[serde(default)]
     pub restarting: bool,

@@ -54,7 +54,7 @@ pub struct SiteInfo {
     pub synced_ms: Option<u64>,
     /// The time since then.
     pub lag_ms: Option<u64>,
-    /// Revisions that a standby lacks of those that the primary had at the last contact.
+    /// Revisions that a standby is missing of those that the primary had at the last contact.
     pub lag_revisions: Option<u64>,
     /// Size of these changes; during a full copy, of all keys. An estimate above 4 MiB.
     #[serde(default)]
@@ -89,12 +89,12 @@ pub struct PairRequest {
     /// lease and no witness, and `peer` needs no request.
     #[serde(default)]
     pub is_follower: bool,
-    /// An API key of the peer with the right `replicate`.
+    /// An API key of the peer with the permission `replicate`.
     pub peer_key: Option<String>,
     /// For mode `lease`: 3,000 to 600,000, the same for both sites.
     pub lease_ms: Option<u64>,
     /// For mode `lease`. Replace or remove a witness on the primary first: otherwise the old one
-    /// may renew leases that the standby cannot end.
+    /// may renew leases that the standby cannot revoke.
     pub witness: Option<SiteWitness>,
     /// The content of the witness's file `token`, a dot, and a random number. The number must be
     /// new for each pairing, and the same for both sites.
@@ -163,7 +163,7 @@ pub struct SiteServicesAnswer {
 pub struct StandbyService {
     pub name: String,
     pub standby: service::spec::Standby,
-    /// Why it is not as `standby` says. Null if it is.
+    /// Why it does not match `standby`. Null if it is.
     pub problem: Option<String>,
 }
 
@@ -194,7 +194,7 @@ pub struct SiteKeysRequest {
     pub bytes_max: u64,
     /// How long to wait for a change; at most a second.
     pub wait_ms: u64,
-    /// Whether the response says how much is left.
+    /// Whether the response reports how much is left.
     pub counts_backlog: bool,
 }
 

@@ -57,7 +57,7 @@ pub struct SitePartition {
     pub leader: NodeId,
 }
 
-/// Asks for records of partitions that one manager leads.
+/// Requests records of partitions that one manager leads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(example = SiteRecordsRequest::default())]
@@ -70,7 +70,7 @@ pub struct SiteRecordsRequest {
     pub bytes_max: u64,
     /// For a failover: the version of the role `yielding`. The partitions then get no more records.
     pub fence: Option<u64>,
-    /// From a response with offsets. Each partition then says where this cut lies in it.
+    /// From a response with offsets. Each partition then reports where this cut lies in it.
     pub cut_base64: Option<String>,
 }
 

@@ -6,15 +6,16 @@ use serde::{Deserialize, Serialize};
 use service::latency::Histogram;
 use service::slo::{Slo, Tally};
 
-/// The outcomes of the calls to one service, through one worker.
+/// The outcomes of the requests to one service, through one worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct CallOutcomes {
-    /// Calls that have ended since the proxy started. Bad ones are errors.
+    /// Requests that completed since the proxy started. Bad ones are errors.
     pub ended: Tally,
-    /// Calls that were refused because of an admitted share, the degradation level or a feature.
+    /// Requests that were rejected because of an admitted share, the degradation level or a
+    /// feature.
     pub switched_off: u64,
-    /// Calls with a response, since the proxy started.
+    /// Requests with a response, since the proxy started.
     pub latency: Histogram,
     /// The same for the last five minutes.
     pub recent_latency: Histogram,
@@ -24,7 +25,7 @@ pub struct CallOutcomes {
     pub budget: Option<BudgetCounts>,
 }
 
-/// The calls that one task has got, without those that could not connect.
+/// The requests that one task has received, without those that could not connect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskOutcomes {
     pub task: TaskId,
@@ -42,15 +43,15 @@ pub struct BudgetCounts {
     pub count_id: u64,
     /// For how long the worker's proxies have counted, milliseconds.
     pub counted_ms: u64,
-    /// The calls of this count.
+    /// The requests of this count.
     pub total: Tally,
-    /// The calls in the window of the objective.
+    /// The requests in the window of the objective.
     pub window: Tally,
-    /// The calls of the last five minutes, the last hour, and the last six hours.
+    /// The requests of the last five minutes, the last hour, and the last six hours.
     pub recent: [Tally; 3],
 }
 
-/// Percentiles of the latency of calls, estimated from a histogram.
+/// Request latency percentiles, estimated from a histogram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Percentiles {
     pub p50_us: u64,
@@ -59,7 +60,7 @@ pub struct Percentiles {
 }
 
 impl Percentiles {
-    /// None without calls.
+    /// Absent without requests.
     pub fn of(latency: &Histogram) -> Option<Self> {
         Some(Percentiles {
             p50_us: latency.percentile_us(50)?,
@@ -74,13 +75,13 @@ impl Percentiles {
 pub struct ErrorBudget {
     pub service: String,
     pub slo: Slo,
-    /// The calls in the window of the objective.
+    /// The requests in the window of the objective.
     pub window: Tally,
     /// The part of the window for which all these workers have counted, milliseconds.
     pub covered_ms: u64,
     /// Negative if the budget is overspent.
     pub left_percent: f64,
-    /// For the last five minutes, the last hour and the last six hours: the share of bad calls,
+    /// For the last five minutes, the last hour and the last six hours: the share of bad requests,
     /// divided by the allowed share. At 1, the budget lasts exactly for its window.
     pub burn_rates: [f64; 3],
 }
@@ -101,7 +102,7 @@ pub struct CascadeRoot {
 
 impl std::fmt::Display for CascadeRoot {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "root of failing calls: {}", self.service)?;
+        write!(out, "root cause of failing requests: {}", self.service)?;
         if self.path.len() > 1 {
             write!(out, " ({})", self.path.join(" -> "))?;
         }

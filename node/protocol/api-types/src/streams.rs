@@ -134,7 +134,7 @@ pub struct PartitionInfo {
     pub replicas: Vec<String>,
     /// Names of the managers whose replica is up to date.
     pub in_sync: Vec<String>,
-    /// Offset of the first record; absent if no manager said it in time, as the next fields.
+    /// Offset of the first record; absent if no manager reported it in time, as the next fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_offset: Option<i64>,
     /// Offset after the last committed record.
@@ -267,7 +267,7 @@ impl ProduceRequest {
     }
 }
 
-/// Response to written records. They are durable on a majority.
+/// Response to written records. They are durable on a quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProducedAnswer {
     pub topic: String,
@@ -386,7 +386,7 @@ pub struct GroupOffset {
     /// The committed offset: the next record that the group will read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offset: Option<i64>,
-    /// Offset after the last committed record of the partition; absent if no manager said it in
+    /// Offset after the last committed record of the partition; absent if no manager reported it in
     /// time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end_offset: Option<i64>,
@@ -499,7 +499,7 @@ pub struct RunbookPartitions {
 pub struct RunbookPartition {
     pub topic: String,
     pub partition: u32,
-    /// Name of the manager that leads it; empty during an election.
+    /// Name of its leader; empty during an election.
     pub leader: String,
     /// Names of the managers with a replica.
     pub replicas: Vec<String>,

@@ -5,12 +5,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service::policy::DegradationLevel;
 
-/// Sets the share of the calls to a service that the proxies let in.
+/// Sets the share of a service's traffic that the proxies admit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(example = AdmitRequest { percent: 50 })]
 pub struct AdmitRequest {
-    /// 0 stops all new calls, 100 lets all in.
+    /// 0 rejects all new requests, 100 admits all.
     #[schemars(range(max = 100))]
     pub percent: u32,
 }
@@ -40,7 +40,7 @@ pub struct FeatureRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SwitchesInfo {
     pub level: DegradationLevel,
-    /// The services that the level keeps calls from.
+    /// The services whose traffic the level restricts.
     pub degraded: Vec<DegradedService>,
     /// The features that services name, and those that are off. Every other feature is on.
     pub features: Vec<FeatureInfo>,
@@ -48,11 +48,11 @@ pub struct SwitchesInfo {
     pub categories_off: Vec<String>,
 }
 
-/// A service that gets fewer calls because of the degradation level.
+/// A service that receives less traffic because of the degradation level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DegradedService {
     pub service: String,
-    /// Share of its calls that the level lets in.
+    /// Share of its traffic that the level admits.
     pub admitted_percent: u32,
 }
 

@@ -32,7 +32,7 @@ pub struct TaskTraffic {
     pub open: u64,
     /// Connections that the task accepted.
     pub connections: u64,
-    /// Connections that it refused, did not answer in time, or ended before its first byte.
+    /// Connections that it refused, did not accept in time, or closed before its first byte.
     pub errors: u64,
     /// Bytes from clients.
     pub received_bytes: u64,
@@ -45,7 +45,7 @@ pub struct TaskTraffic {
     pub reachable: Reachable,
 }
 
-/// The calls of one caller to a service, through one worker.
+/// The requests of one client to a service, through one worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CallerTraffic {
     /// Absent: clients outside of the cluster, and callers that the proxy cannot identify.
@@ -53,12 +53,12 @@ pub struct CallerTraffic {
     pub caller: Option<ServiceId>,
     /// Connections, and requests to HTTP routes.
     pub calls: u64,
-    /// Calls that were refused, reached no task, got no response, or got a status from 500.
+    /// Requests that were rejected, reached no task, got no response, or got a status from 500.
     pub errors: u64,
-    /// Errors since the last call that succeeded. Zero if the calls have ended.
+    /// Errors since the last successful request. Zero if requests have stopped.
     #[serde(default)]
     pub errors_in_row: u64,
-    /// Calls that have ended in the last minute. Bad ones are errors.
+    /// Requests that completed in the last minute. Bad ones are errors.
     #[serde(default)]
     pub recent: service::slo::Tally,
 }
@@ -123,7 +123,7 @@ impl std::fmt::Display for UnboundPort {
         let UnboundPort { port, reason, .. } = self;
         let is_udp = self.protocol == service::spec::Protocol::Udp;
         let udp = if is_udp { "/udp" } else { "" };
-        write!(out, "port {port}{udp} does not answer here: {reason}")
+        write!(out, "port {port}{udp} is unavailable here: {reason}")
     }
 }
 
@@ -144,21 +144,21 @@ pub struct NodeTraffic {
 pub struct TrafficAnswer {
     /// One entry for each worker that is not down.
     pub nodes: Vec<NodeTraffic>,
-    /// The calls from and to the service, without services that the request may not read.
+    /// The traffic from and to the service, without services that the request may not read.
     #[serde(default)]
     pub calls: Vec<ServiceCalls>,
-    /// Of the calls of the last five minutes. Absent without any.
+    /// Over the requests of the last five minutes. Absent without any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub latency: Option<Percentiles>,
     /// Absent if the service has no objective.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub budget: Option<ErrorBudget>,
-    /// What limits or divides the calls now, one sentence each.
+    /// What currently limits or splits the traffic, one sentence each.
     #[serde(default)]
     pub controls: Vec<String>,
 }
 
-/// The calls from one service to another, through all workers, since these started.
+/// The requests from one service to another, through all workers, since these started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceCalls {
     /// Name of the calling service. Absent: clients outside of the cluster, and callers that the
@@ -169,21 +169,21 @@ pub struct ServiceCalls {
     pub service: String,
     /// Connections, and requests to HTTP routes.
     pub calls: u64,
-    /// Calls that were refused, reached no task, got no response, or got a status from 500.
+    /// Requests that were rejected, reached no task, got no response, or got a status from 500.
     pub errors: u64,
 }
 
-/// Response with the calls between all services.
+/// Response with the traffic between all services.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct CallsAnswer {
     /// Ordered by caller, then by service.
     pub calls: Vec<ServiceCalls>,
-    /// For each worker that is not down and was not read: why. Its calls are missing.
+    /// For each worker that is not down and was not read: why. Its traffic is missing.
     pub problems: Vec<String>,
     /// Of all services with an objective.
     #[serde(default)]
     pub budgets: Vec<ErrorBudget>,
-    /// Where failing calls begin.
+    /// Where request failures originate.
     #[serde(default)]
     pub roots: Vec<CascadeRoot>,
     /// The workers that relay connections, which outlast the repair of a link.

@@ -21,7 +21,7 @@ pub struct TxnRequest {
 }
 
 impl TxnRequest {
-    /// Takes a lock that nobody has.
+    /// Acquires a lock that is not held.
     fn example() -> Self {
         let lock = || Some("lock".to_owned());
         TxnRequest {

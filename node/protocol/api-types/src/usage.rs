@@ -22,7 +22,7 @@ pub struct TaskUsage {
     pub node: String,
     /// Time of the measurement, by the worker's clock.
     pub measured_ms: u64,
-    /// Processor time since the start of the attempt.
+    /// CPU time since the start of the attempt.
     pub cpu_ms: u64,
     /// Resident memory.
     pub memory_bytes: u64,

@@ -90,7 +90,7 @@ pub enum ReplicationStatus {
     Degraded,
     /// I/O waits until replicas return.
     Unavailable,
-    /// A majority of its replicas is gone for good. It needs a promotion or a restore.
+    /// A majority of its replicas is permanently lost. It needs a promotion or a restore.
     Lost,
 }
 
@@ -175,7 +175,7 @@ pub struct PromoteVolumeRequest {
     /// The worker with that replica; only needed if several are left.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// Must be true: the replica may lack writes that were acknowledged.
+    /// Must be true: the replica may be missing acknowledged writes.
     pub lose_writes: bool,
 }
 

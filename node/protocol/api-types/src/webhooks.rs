@@ -44,9 +44,9 @@ pub struct WebhookInfo {
     pub name: String,
     #[serde(flatten)]
     pub settings: WebhookSettings,
-    /// The number of alerts that have not ended.
+    /// The number of unresolved alerts.
     pub firing: u64,
-    /// The number of alerts whose beginning or end the receiver has not accepted yet.
+    /// The number of firing or resolved notifications that the receiver has not accepted yet.
     pub undelivered: u64,
 }
 

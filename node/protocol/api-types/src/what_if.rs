@@ -109,11 +109,11 @@ pub struct TaskEffect {
 pub struct TopicEffect {
     /// `__consumer_offsets` is the log of consumer groups and transactions.
     pub name: String,
-    /// Numbers of the partitions that lose a replica, and keep their majority.
+    /// Numbers of the partitions that lose a replica, and keep their quorum.
     pub degraded: Vec<u32>,
-    /// Those that lose a replica, and have no majority.
+    /// Those that lose a replica, and have no quorum.
     pub without_majority: Vec<u32>,
-    /// Those of them that keep the disks of no majority. Acknowledged records can be lost.
+    /// Those of them that have no quorum of disks left. Acknowledged records can be lost.
     pub lost: Vec<u32>,
     pub summary: String,
 }
@@ -124,7 +124,7 @@ pub struct VolumeEffect {
     pub node: String,
     /// Otherwise it is at worst out of reach for tasks.
     pub is_lost: bool,
-    /// Whether a service puts it into backups. That does not say that one was taken.
+    /// Whether a service puts it into backups. That does not mean that one was taken.
     pub is_in_backups: bool,
     pub summary: String,
 }

@@ -22,14 +22,14 @@ impl Remedy {
             Remedy::SeparateData => Advice::new(
                 format!("The replicas of {who} have separate data"),
                 "Requests are balanced over them, so one misses what another wrote. Save their \
-                 data, and go back to one replica. If the program replicates its data itself, \
+                 data, and go back to one replica. If the application replicates its data itself, \
                  declare `x-state: replicated`; if that data does not matter, `x-state: none`.",
             ),
             Remedy::SingleReplica(State::Unknown) => Advice::new(
                 format!("Check whether {who} can run twice, or accept the failover time"),
-                "Nothing shows that this is safe. Only if a program keeps no data or sessions of \
-                 its own and schedules no jobs, declare `x-state: none` (the label \
-                 `seaworthy.state=none`), and ask again.",
+                "Nothing shows that this is safe. Only if the application keeps no data or \
+                 sessions of its own and schedules no jobs, declare `x-state: none` (the label \
+                 `seaworthy.state=none`), and rehearse again.",
             ),
             Remedy::SingleReplica(_) => Advice::new(
                 format!("Accept the failover time of {who}"),
@@ -63,9 +63,9 @@ impl Remedy {
             Remedy::Replicate => Advice::new(
                 format!("Replicate the data of {who}, or accept its outage"),
                 "Tasks wait for the machine of a local volume. `seaworthy apply \
-                 --replicate-volumes` (experimental) keeps volumes on three machines, but not host \
-                 paths. Scaling does not help: with `x-per-replica`, each task has separate data. \
-                 Give programs that replicate to each other the same `x-peer-group`.",
+                 --replicate-volumes` (experimental) keeps volumes on three machines, but not \
+                 host paths. Scaling does not help: with `x-per-replica`, each task has separate \
+                 data. Give services that replicate to each other the same `x-peer-group`.",
             ),
             Remedy::VolumeFailover => Advice::new(
                 format!("Accept the failover time of {who}"),
@@ -284,7 +284,7 @@ fn rollout(change: &Rollout, who: &str, names: &[String]) -> Advice {
     }
     advice.title = if change.stops_first {
         why.push("The old task stops first, so the service is down until the rollback.");
-        format!("End bad rollouts of {who} sooner")
+        format!("Stop bad rollouts of {who} sooner")
     } else {
         format!("Guard the rollouts of {who}")
     };

@@ -57,7 +57,7 @@ impl Conntrack {
         let mut response = [0; 1_024];
         self.0.send(&request(own, client))?;
         let length = self.0.read(&mut response)?;
-        let missing = "the kernel has no entry for it, or lacks the module nf_conntrack_netlink";
+        let missing = "the kernel has no entry for it, or the module nf_conntrack_netlink is missing";
         parse(&response[..length]).ok_or_else(|| io::Error::other(missing))
     }
 
@@ -72,7 +72,7 @@ impl Conntrack {
                     return Ok(flows);
                 }
                 let missing =
-                    || io::Error::other("the kernel lacks the module nf_conntrack_netlink");
+                    || io::Error::other("the kernel module nf_conntrack_netlink is missing");
                 flows.extend(open_flow(
                     netlink::body(message, CT_NEW).ok_or_else(missing)?,
                 ));

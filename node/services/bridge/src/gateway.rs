@@ -206,7 +206,7 @@ impl Gateway {
     async fn relay_names(&self, socket: InUse<UdpSocket>) {
         let mut conntrack = match Conntrack::open() {
             Ok(conntrack) => conntrack,
-            Err(error) => return tracing::warn!(%error, "names get no UDP: cannot use conntrack"),
+            Err(error) => return tracing::warn!(%error, "UDP to service names is unavailable: cannot use conntrack"),
         };
         let (own, mut failures) = (SocketAddrV4::new(self.subnet.gateway(), PROXY_PORT), 0_u64);
         // For each datagram: one socket of a client may send to several names.
@@ -218,7 +218,7 @@ impl Gateway {
             let found = conntrack.destination(own, client).inspect_err(|error| {
                 failures += 1;
                 if failures.is_power_of_two() {
-                    tracing::warn!(%client, %error, "cannot tell to which name a datagram was sent");
+                    tracing::warn!(%client, %error, "cannot determine the destination name of a datagram");
                 }
             });
             let to = found.ok()?;

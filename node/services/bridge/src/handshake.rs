@@ -64,8 +64,8 @@ pub(crate) fn subscribe(group: u16) -> io::Result<OwnedFd> {
     let mut response = [0; netlink::HEAD_BYTES];
     if socket.read(&mut response).is_ok() && netlink::body(&response, NLMSG_ERROR).is_some() {
         return Err(io::Error::other(format!(
-            "another program has the NFLOG group {group}, or the kernel lacks the module \
-             nfnetlink_log"
+            "another process uses the NFLOG group {group}, or the kernel module nfnetlink_log is \
+             missing"
         )));
     }
     Ok(socket.into())

@@ -116,7 +116,7 @@ pub async fn run_proxy(options: ProxyOptions, arguments: &[String]) -> io::Resul
         biased; // Any order: the process ends.
         ended = process.run(channel) => ended,
         () = orphaned.cancelled() => {
-            tracing::info!("the proxy ends: its socket file was removed");
+            tracing::info!("the proxy is exiting: its socket file was removed");
             Ok(())
         }
     }
@@ -232,7 +232,7 @@ impl Process {
                 self.drain().await;
                 break;
             }
-            tracing::info!("the worker is gone: the proxy goes on with the last known tasks");
+            tracing::info!("the worker is gone: the proxy continues with the last known tasks");
             let Some(next) = self.next_worker(listener).await else {
                 tracing::warn!("the proxy closes its ports: it has no worker and no local task");
                 self.drain().await;
@@ -241,7 +241,7 @@ impl Process {
             channel = next;
         }
         self.context.tasks.finish().await;
-        tracing::info!("the proxy ends after its last connection");
+        tracing::info!("the proxy will exit after its last connection closes");
         Ok(())
     }
 

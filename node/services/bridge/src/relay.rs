@@ -173,7 +173,7 @@ impl Relay {
                 this.exchange(&front, client, server, &mut queued).await
             };
             if let Some(Err(error)) = front.stop.run_until_cancelled(running).await {
-                tracing::debug!(%task, backend.host, to.port, %error, "a task takes no datagrams");
+                tracing::debug!(%task, backend.host, to.port, %error, "a task does not accept datagrams");
                 lock(&this.balancer).refused(task, to.port, this.clock.now());
             }
         });

@@ -156,7 +156,7 @@ impl Supervisor {
             return Err("its proxy does not respond".to_owned());
         }
         if lock(&self.0.state).failure.is_some() {
-            return Err("its proxy does not run: see the worker's log".to_owned());
+            return Err("its proxy is not running: see the worker's log".to_owned());
         }
         Ok(())
     }
@@ -370,7 +370,7 @@ impl Loop {
             let ended = OptionFuture::from(self.proxy.as_mut().map(ProxyClient::ended));
             tokio::select! {
                 biased; // Each one leads to the same work, and a dead proxy must be known first.
-                Some(()) = ended => self.lost(&"it has ended"),
+                Some(()) = ended => self.lost(&"it has exited"),
                 asked = asks.recv() => ask = asked,
                 Ok(()) = self.tables.changed() => {}
                 () = shared.changed.notified() => {}
@@ -567,7 +567,7 @@ impl Loop {
                         _ => Protocol::Tcp,
                     },
                     reason: match error.kind() {
-                        io::ErrorKind::AddrInUse => format!("another program uses {address}"),
+                        io::ErrorKind::AddrInUse => format!("another process uses {address}"),
                         _ => format!("cannot listen on {address}: {error}"),
                     },
                 };
@@ -626,7 +626,7 @@ impl Loop {
 
     fn lost(&mut self, why: &dyn std::fmt::Display) {
         let pid = self.proxy.take().map(|proxy| proxy.pid);
-        tracing::error!(pid, %why, "the proxy has failed, and its connections have ended");
+        tracing::error!(pid, %why, "the proxy has failed, and its connections were closed");
         self.shared.changed.notify_one();
     }
 

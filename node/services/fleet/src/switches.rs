@@ -42,7 +42,7 @@ impl Switches {
             let reason = match share.resumed_from_percent {
                 Some(_) => "a gradual resume is in progress".to_owned(),
                 None => format!(
-                    "set by an operator; `seaworthy service traffic resume {}` ends it",
+                    "set by an operator; `seaworthy service traffic resume {}` lifts it",
                     spec.name
                 ),
             };
@@ -50,7 +50,7 @@ impl Switches {
         }
         if let percent @ ..100 = self.level.admitted_percent(spec.class) {
             let reason = format!(
-                "the degradation level is {}; `seaworthy cluster degradation set normal` ends it",
+                "the degradation level is {}; `seaworthy cluster degradation set normal` lifts it",
                 self.level
             );
             add(percent, reason);

@@ -478,7 +478,8 @@ impl Proxy {
         let free = self.places.available_permits() + 1;
         let count = client.map(|client| self.clients.add(client, free));
         if let Some(None) = count {
-            let why = "a client has its share of this worker's connections: closing further ones";
+            let why = "a client has reached its connection limit on this worker: closing further \
+                       connections";
             return self.log_rejected(&accepted.peer, why);
         }
         let open = frontend.is_public().then(|| self.connections.subscribe());
@@ -532,7 +533,7 @@ impl Proxy {
             .or_else(|| table.resolve(&name, None));
         let Some(((id, slot), shared)) = found.zip(found.and_then(|(id, _)| self.service(id)))
         else {
-            return tracing::debug!(name, "a task has called a service that does not exist");
+            return tracing::debug!(name, "a task connected to a service that does not exist");
         };
         if !table.services[&id].managers.is_empty() {
             // On any port: Compose files often give Kafka another one for containers.
@@ -550,7 +551,7 @@ impl Proxy {
                 tracing::warn!(
                     name,
                     port,
-                    "a task has called a port that the service does not have: add it to `expose`"
+                    "a task connected to a port that the service does not have: add it to `expose`"
                 );
             }
             return;
@@ -581,7 +582,7 @@ impl Proxy {
                 }
                 Err(error) => error,
             };
-            let problem = format!("the published port {port} does not answer here: {error}");
+            let problem = format!("the published port {port} is unavailable here: {error}");
             if lock(&self.problems).insert(key.clone(), problem.clone()) != Some(problem.clone()) {
                 tracing::warn!(port, "{problem}");
             }

@@ -231,7 +231,7 @@ impl RelayServer {
     /// the certificate of `caller`, from this cluster.
     pub fn adopt(&self, stream: Stream, from: &str, caller: WorkerId) {
         if !self.tables.borrow().peers.contains_key(&caller) {
-            return tracing::debug!(%caller, "an unknown worker has asked for a relay");
+            return tracing::debug!(%caller, "an unknown worker requested a relay");
         }
         let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
             return tracing::debug!(%caller, "too many connections are relayed");

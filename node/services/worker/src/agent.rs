@@ -443,7 +443,7 @@ impl Agent {
                 if self.unsaved.take().is_some() {
                     tracing::info!(
                         worker = self.context.name,
-                        "the worker's state is written again"
+                        "the worker's state can be written again"
                     );
                 }
                 self.durable = number;
@@ -453,7 +453,7 @@ impl Agent {
                 }
             }
             Err(disk::Error::Closed(closed)) => {
-                tracing::error!(worker = self.context.name, %closed, "the worker stops");
+                tracing::error!(worker = self.context.name, %closed, "the worker is stopping");
                 return false;
             }
             Err(error) => {

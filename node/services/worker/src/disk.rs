@@ -392,7 +392,7 @@ fn open(dir: &Path, incarnation: Incarnation) -> Result<Opened, Error> {
                 let aside = dir.join(DAMAGED);
                 fs::rename(&path, &aside).map_err(Error::io("rename", &path))?;
                 Some(format!(
-                    "{} is damaged: {why}; kept as {DAMAGED}",
+                    "{} is corrupt: {why}; kept as {DAMAGED}",
                     path.display()
                 ))
             }

@@ -213,7 +213,7 @@ pub trait Executor: Send + Sync {
         Box::pin(async {
             Err(Error::new(
                 Code::Conflict,
-                "this executor runs no other programs",
+                "this executor does not support `exec`",
             ))
         })
     }

@@ -143,7 +143,7 @@ fn start_first_is_not_advised_on_the_network_of_the_worker() {
         &[effect("web", 60_000, &[])],
     );
     let all = advice(&Blueprint::parse(&exported).unwrap(), &result);
-    assert_eq!(all[0].title, "End bad rollouts of web sooner");
+    assert_eq!(all[0].title, "Stop bad rollouts of web sooner");
     assert!(!all[0].compose.concat().contains("start-first"));
 }
 

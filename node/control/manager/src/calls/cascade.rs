@@ -185,7 +185,7 @@ mod tests {
                 .insert(&names[at..=at], Failure { reason, is_down });
         }
         let roots = graph.roots(from).into_iter();
-        let text = |root: CascadeRoot| root.to_string().replace("root of failing calls: ", "");
+        let text = |root: CascadeRoot| root.to_string().replace("root cause of failing requests: ", "");
         roots.map(text).collect()
     }
 

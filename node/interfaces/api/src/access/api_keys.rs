@@ -67,7 +67,7 @@ async fn check_managers_are_ready(call: &ApiRequest) -> Result<(), Error> {
     let missing = handle.managers_before_rotation(call.timeout()).await?;
     refuse_if_any(
         &missing,
-        "these managers have no certificate of the new authority",
+        "these managers have no certificate from the new CA",
         "start them, and wait a minute; or first remove them: seaworthy cluster members remove ID",
     )
 }
@@ -79,7 +79,8 @@ async fn check_nodes_are_ready(call: &ApiRequest) -> Result<(), Error> {
     let now_ms = call.api.clock.wall_ms();
     if !cluster.access.has_administrator(None, now_ms) {
         let message = "nobody could administer the cluster";
-        let hint = "first create an API key with all rights that does not expire: seaworthy api-key create NAME --all";
+        let hint = "first create an admin API key that does not expire: seaworthy api-key create \
+                    NAME --all";
         return Err(Error::new(Code::Conflict, message).hint(hint));
     }
     let missing = handle.nodes_without_certificate(call.timeout()).await?;

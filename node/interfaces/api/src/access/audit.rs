@@ -297,7 +297,7 @@ impl Waiting {
             time_ms: last.time_ms,
             kind: dropped_kind.to_owned(),
             user: None,
-            message: format!("{manager} had no place for {} more entries", self.dropped),
+            message: format!("{manager} had no buffer space for {} more entries", self.dropped),
         });
         let counted = self.entries.into_iter().map(|(mut entry, more)| {
             if more > 0 {
@@ -332,7 +332,7 @@ mod tests {
         assert_eq!(entries[0].message, "a??; and 2 more of this kind and user");
         assert_eq!(
             entries[WAITING_MAX].message,
-            "n1 had no place for 6 more entries"
+            "n1 had no buffer space for 6 more entries"
         );
     }
 }

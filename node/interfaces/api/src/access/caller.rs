@@ -127,7 +127,8 @@ pub(crate) async fn deciding_fleet(call: &ApiRequest) -> Result<Arc<ClusterState
         Ok((newest, _)) => Ok(newest),
         Err(error) => {
             let message = format!(
-                "this manager does not know the caller's key, and cannot find out whether it is new: {}",
+                "this manager does not know the API key, and cannot check whether it was just \
+                 created: {}",
                 error.message
             );
             Err(Error::new(Code::NoLeader, message).hint("retry later, or use another manager"))
@@ -228,7 +229,7 @@ fn check_secret<'a>(
             ApiKeyRefused::Expired => "has expired",
             ApiKeyRefused::Revoked => "was revoked",
         };
-        let reason = format!("the {what} has ended: its API key {id} {state}");
+        let reason = format!("the {what} is no longer valid: its API key {id} {state}");
         Refused::new(reason, why == ApiKeyRefused::Wrong)
     })?;
     Ok(Credential::Derived {

@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn only_open_public_listeners_are_a_problem() {
         for (mode, lacks_certificates, wanted) in [
-            (AuthMode::Off, true, Some("reaches h:1 has all rights")),
+            (AuthMode::Off, true, Some("can reach h:1 has admin access")),
             (AuthMode::Warn, true, Some("auth is warn")),
             (AuthMode::Required, true, Some("without certificates")),
             (AuthMode::Required, false, None),

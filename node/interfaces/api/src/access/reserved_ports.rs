@@ -49,7 +49,8 @@ pub(crate) fn check_free(spec: &Spec, api: &Api) -> Result<(), Error> {
                 "service {name} cannot publish port {port}: Seaworthy listens on {address}"
             );
             return Err(Error::new(Code::InvalidArgument, message).hint(format!(
-                "publish another port (calls between services need none), or change {setting}"
+                "publish another port (traffic between services needs no published port), or \
+                 change {setting}"
             )));
         }
     }
@@ -107,7 +108,7 @@ fn check_task_ports(spec: &Spec, fleet: &Fleet) -> Result<(), Error> {
     && (details.container.is_some() || !(task.container_ports.contains(port) || task.ports.contains(port)))
         {
             let message = format!(
-                "service {} cannot publish port {port}: a worker has given it to task {}",
+                "service {} cannot publish port {port}: a worker has assigned it to task {}",
                 spec.name, task.id
             );
             return Err(Error::new(Code::InvalidArgument, message).hint("publish a port outside of the workers' --task-ports (by default 20000-29999), or replace that task first"));

@@ -131,7 +131,7 @@ pub(crate) async fn begin_restore(
         .filter(|id| *id != own && !cluster.backup.former.contains(id))
     {
         let message =
-            format!("the backup is of cluster {other}, and this one was not restored from that");
+            format!("the backup is of cluster {other}, and this cluster was not restored from it");
         return Err(Error::new(Code::Conflict, message)
             .hint("restore it as a new cluster, and copy the topic with a Kafka client"));
     }

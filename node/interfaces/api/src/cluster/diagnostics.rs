@@ -35,7 +35,7 @@ impl Diagnostics {
     fn begin(&self) -> Result<(SemaphorePermit<'_>, IoThread), Error> {
         let permit = self.profile_permit.try_acquire().map_err(|_| {
             let error = no_profile("another profile of this node is running".to_owned());
-            error.hint("retry when it has ended")
+            error.hint("retry when it has finished")
         })?;
         Ok((permit, self.io_threads.open("profile")))
     }
@@ -54,7 +54,7 @@ pub(crate) async fn profile(call: ApiRequest) -> Result<ProfileAnswer, Error> {
         return Err(invalid(message));
     }
     let Some(threads) = api.process.threads else {
-        let message = "this system does not report the processor time of threads";
+        let message = "this system does not report per-thread CPU time";
         return Err(Error::new(Code::Conflict, message));
     };
     let (_permit, io_thread) = api.diagnostics.begin()?;
@@ -89,7 +89,7 @@ pub(crate) async fn heap_profile(call: ApiRequest) -> Result<Response, Error> {
 }
 
 fn profiler(api: &Api) -> Result<Profiler, Error> {
-    let missing = || no_profile("only a manager with its own process has profiles".to_owned());
+    let missing = || no_profile("profiling needs a manager that runs in its own process".to_owned());
     api.process.profiler.ok_or_else(missing)
 }
 

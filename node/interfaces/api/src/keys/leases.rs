@@ -41,7 +41,7 @@ pub(crate) async fn revoke(call: ApiRequest) -> Result<WriteHeader, Error> {
     let id = call.required(&LEASE_ID).0;
     let grants = caller_grants(&call)?;
     if !call.api.handle.may_revoke(&grants, LeaseId(id)).await? {
-        let message = "the lease has keys that the caller may not delete";
+        let message = "the lease has keys that you do not have permission to delete";
         return Err(Error::new(Code::Forbidden, message));
     }
     let revoke = Op::LeaseRevoke(LeaseRevoke { id });

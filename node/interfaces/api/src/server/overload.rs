@@ -53,7 +53,7 @@ pub(crate) async fn admit(call: &ApiRequest) -> Result<Option<Admitted>, Error> 
     let longest = Duration::from_millis(api.options.limits.requests_wait_ms);
     let Ok(admitted) = admission.enter(&api.clock, class, longest).await else {
         api.metrics.count_shed_request(label);
-        let message = format!("manager {} is at its limit for requests", api.options.name);
+        let message = format!("manager {} has reached its request limit", api.options.name);
         let mut error = Error::new(Code::Overloaded, message);
         error.retry_after_s = Some(RETRY_AFTER_S);
         return Err(error.hint("retry later; the settings are `limits.requests_*`"));

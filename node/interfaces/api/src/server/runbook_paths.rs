@@ -25,7 +25,7 @@ const PATHS: &[(&str, &str)] = &[
     ),
     (
         "/admin/storage/rebuild-index",
-        "nothing has to be done: a broker rebuilds damaged indexes when it starts",
+        "no action is needed: a broker rebuilds corrupt indexes when it starts",
     ),
     (
         "/admin/quotas",

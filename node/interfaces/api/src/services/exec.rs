@@ -21,7 +21,7 @@ pub(crate) async fn start(call: ApiRequest, body: ExecRequest) -> Result<ExecSta
     let task = call.required(&TASK);
     let cluster = call.newest_cluster().await?;
     // Without the arguments, which may contain passwords.
-    tracing::info!(user = user(&call), %task, ?program, "starting a program in a task");
+    tracing::info!(user = user(&call), %task, ?program, "starting a command in a task");
     let request = Call::<StartExec>::new().with(&TASK, task).body(&body);
     let started = forward(&call, &cluster.fleet, request.into_parts()).await;
     started.map_err(|error| match error.code {

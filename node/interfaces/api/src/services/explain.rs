@@ -56,7 +56,7 @@ pub(crate) async fn explain(call: ApiRequest) -> Result<ExplainAnswer, Error> {
     summary.extend(roots.iter().map(ToString::to_string));
     if unread > 0 {
         summary.push(format!(
-            "{unread} workers did not report their calls; `seaworthy service traffic` says why"
+            "{unread} workers did not report their traffic; `seaworthy service traffic` shows why"
         ));
     }
     let (selected, left_out) = select_tasks(service, stories);

@@ -54,7 +54,8 @@ pub(crate) async fn put(call: ApiRequest, spec: Spec) -> Result<Reply<ServiceWri
     let name = call.required(&SERVICE);
     if spec.name != name {
         let message = format!(
-            "the path names service {name}, but the specification names {}: a service cannot be renamed",
+            "the service is {name} in the path, but {} in the specification: a service cannot be \
+             renamed",
             spec.name
         );
         return Err(
@@ -138,7 +139,7 @@ fn restart_command(cluster: &ClusterState, name: &str) -> Result<Command, Error>
             Code::Conflict,
             format!("service {name} runs only on its schedule"),
         );
-        return Err(error.hint("to end a run, scale the service to 0 and back"));
+        return Err(error.hint("to stop a run, scale the service to 0 and back"));
     }
     // With the number of the previous version, its remaining tasks would be up to date again.
     let previous = service
@@ -395,6 +396,6 @@ pub(crate) fn find_task(fleet: &Fleet, id: TaskId) -> Result<&Task, Error> {
     let task = fleet.view.tasks.get(&id);
     task.ok_or_else(|| {
         Error::new(Code::NotFound, format!("task {id} not found"))
-            .hint("ended tasks are removed after a while; GET /v1/events shows their history")
+            .hint("finished tasks are removed after a while; GET /v1/events shows their history")
     })
 }

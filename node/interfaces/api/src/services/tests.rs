@@ -313,7 +313,7 @@ async fn not_found_errors_list_existing_names() {
         ("/v1/volumes/dota", "existing volumes: data"),
         (
             "/v1/tasks/99",
-            "ended tasks are removed after a while; GET /v1/events shows their history",
+            "finished tasks are removed after a while; GET /v1/events shows their history",
         ),
     ] {
         let (status, error) = world.json("GET", path, "").await;

@@ -66,7 +66,7 @@ async fn watch(call: ApiRequest, filter: impl Filter) -> Result<Response, Error>
 
 /// The error for a client that knows nothing after the entry `after`, which is too long ago.
 fn compacted(after: Index) -> Error {
-    let message = format!("this node has no changes from entry {after} on any more");
+    let message = format!("this node no longer has the changes since entry {after}");
     Error::new(Code::Compacted, message).hint("list the objects again, then watch")
 }
 

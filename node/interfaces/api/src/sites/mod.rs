@@ -120,7 +120,7 @@ fn check_pair(body: &PairRequest) -> Result<(), String> {
     service::check::name("the site's name", &body.name)?;
     service::check::name("the peer's name", &peer.name)?;
     if body.is_follower && (body.is_primary || body.lease_ms.is_some()) {
-        return Err("a follower is no primary, and has no lease".to_owned());
+        return Err("a follower cannot be the primary or have a lease".to_owned());
     }
     let is_plain = |text: &String| {
         (1..=TEXT_LEN_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
@@ -169,7 +169,7 @@ pub(crate) async fn remove(call: ApiRequest) -> Result<WriteHeader, Error> {
 
 pub(crate) async fn promote(call: ApiRequest, body: Promotion) -> Result<WriteHeader, Error> {
     if body.wait_ms > WAIT_MS_MAX {
-        return Err(invalid("a failover waits for 10 minutes at most"));
+        return Err(invalid("a failover can wait at most 10 minutes"));
     }
     commit(&call, SiteChange::StartPromotion(body)).await
 }
@@ -185,7 +185,7 @@ pub(crate) async fn seed(call: ApiRequest, body: SeedRequest) -> Result<WriteHea
     let page = Feed::from_bytes(page).ok().map(|feed| feed.batch);
     match page.filter(|page| page.revision == body.revision && page.events.is_empty()) {
         Some(page) => commit(&call, SiteStep::Seed(Box::new(page))).await,
-        None => Err(invalid("this is no page of keys at `revision`")),
+        None => Err(invalid("this is not a page of keys at `revision`")),
     }
 }
 

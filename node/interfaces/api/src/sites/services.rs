@@ -106,7 +106,7 @@ fn problem(
     let (name, why) = lacking.next()?;
     let (count, all) = (1 + lacking.count(), workers.len());
     Some(format!(
-        "{count} of {all} workers lack the image; {name}: {why}"
+        "{count} of {all} workers do not have the image; {name}: {why}"
     ))
 }
 
@@ -152,7 +152,7 @@ mod tests {
                     &reports,
                 )
             });
-        let lacks = |why| Some(format!("1 of 2 workers lack the image; w2: {why}"));
+        let lacks = |why| Some(format!("1 of 2 workers do not have the image; w2: {why}"));
         assert_eq!(problems, [lacks("not pulled yet"), lacks("denied"), None]);
     }
 

@@ -31,7 +31,7 @@ pub(crate) async fn ask<O: Operation>(
         Err(late) => format!("no response within {:.1?}", late.after),
     };
     let Leader { name, http, .. } = manager;
-    let message = format!("manager {name} at {http} cannot be asked: {reason}");
+    let message = format!("cannot query manager {name} at {http}: {reason}");
     Err(Error::new(Code::Unreachable, message))
 }
 

@@ -120,14 +120,14 @@ pub(crate) fn partition_error(
         (ErrorCode::NotLeaderOrFollower | ErrorCode::LeaderNotAvailable, _) => {
             let message = format!("{name} has no leader at the moment");
             Error::new(Code::NoLeader, message)
-                .hint("retry in a few seconds; if it stays so, run `seaworthy cluster health`")
+                .hint("retry in a few seconds; if this persists, run `seaworthy cluster health`")
         }
         _ => Error::new(api_code(code), format!("{name}: {}", reason(code))),
     }
 }
 
 pub(crate) fn not_leader(what: &str, leader: Leader) -> Error {
-    let message = format!("{} leads {what}, not this manager", leader.name);
+    let message = format!("{} is the leader of {what}, not this manager", leader.name);
     let hint = format!("send the request to {}", leader.http);
     Error::new(Code::NotLeader, message)
         .hint(hint)
@@ -162,10 +162,10 @@ pub(crate) fn reason(code: ErrorCode) -> String {
             "its storage has failed or is full, or the cluster is read-only"
         }
         ErrorCode::ReplicaNotAvailable => {
-            "the records are in remote storage, which is slow or fails; see `topic inspect`"
+            "the records are in remote storage, which is slow or failing; see `topic inspect`"
         }
         ErrorCode::CoordinatorLoadInProgress => "its coordinator cannot reach the leader",
-        ErrorCode::RequestTimedOut => "no majority has confirmed the request in time",
+        ErrorCode::RequestTimedOut => "the request was not confirmed by a quorum in time",
         ErrorCode::CoordinatorNotAvailable | ErrorCode::NotCoordinator => {
             "no manager coordinates it at the moment"
         }

@@ -139,8 +139,8 @@ pub(crate) async fn findings(
                 .map(|address| String::from_iter(address.escape_default().take(PROBLEM_CHARS_MAX)));
             cuts.extend(cut.map(|address| {
                 format!(
-                    "worker {worker} cannot reach {address}: if that worker runs, let firewalls \
-                     pass its --task-ports"
+                    "worker {worker} cannot reach {address}: if that worker runs, open its \
+                     --task-ports in the firewall"
                 )
             }));
             map.add(&report);
@@ -287,7 +287,7 @@ pub(crate) async fn failing_services(api: &Api, cluster: &ClusterState) -> Vec<H
         let goes_on = has_errors(now) || now.calls == 0 && minute.bad == minute.calls;
         let fails = (goes_on || hanging.contains(&id)) && minute.bad >= FAILED_CALLS_MIN;
         let (name, Tally { calls, bad }) = (name_of(&cluster.fleet, id).filter(|_| fails)?, minute);
-        let message = format!("calls to service {name} fail: {bad} of {calls} in the last minute");
+        let message = format!("requests to service {name} are failing: {bad} of {calls} in the last minute");
         Some(ConditionKind::CallsFail.of(name, message))
     };
     sums.into_iter().filter_map(condition).collect()

@@ -113,7 +113,7 @@ pub(crate) async fn promote(
 ) -> Result<WriteHeader, Error> {
     if !body.lose_writes {
         return Err(invalid(
-            "the last replica may lack acknowledged writes: accept that with `lose_writes`",
+            "the last replica may be missing acknowledged writes: accept that with `lose_writes`",
         ));
     }
     let (name, worker) = (call.required(&VOLUME), body.node);

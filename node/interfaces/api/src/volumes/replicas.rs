@@ -53,7 +53,7 @@ pub(crate) fn conditions(view: &ClusterView) -> Vec<HealthCondition> {
         if !storage.report.replicas.is_empty() && used > USED_PERCENT_MAX && free < FREE_BYTES_MIN {
             let (name, free_mib) = (view.worker_name(*id), free >> 20);
             let message = format!(
-                "worker {name} has little space for its replicas: {used}% used, {free_mib} MiB free"
+                "worker {name} is low on space for its replicas: {used}% used, {free_mib} MiB free"
             );
             found.push(Kind::StorageDiskLow.of(&name, message));
         }
@@ -147,7 +147,7 @@ fn of_volume(volume: &Volume, replication: &VolumeReplication) -> Vec<HealthCond
         ReplicationStatus::Unused | ReplicationStatus::Healthy => {}
         ReplicationStatus::Creating => add(
             Kind::VolumeDegraded,
-            format!("waits for its first replicas to connect: {replicas}"),
+            format!("is waiting for its first replicas to connect: {replicas}"),
         ),
         ReplicationStatus::Degraded => {
             let current = replication.current_replicas();
@@ -158,11 +158,11 @@ fn of_volume(volume: &Volume, replication: &VolumeReplication) -> Vec<HealthCond
         }
         ReplicationStatus::Unavailable => add(
             Kind::VolumeUnavailable,
-            format!("has no quorum, so its I/O waits: {replicas}"),
+            format!("has no quorum, so its I/O is blocked: {replicas}"),
         ),
         ReplicationStatus::Lost => add(
             Kind::VolumeLost,
-            format!("has lost its quorum for good; replicas left: {replicas}"),
+            format!("has permanently lost its quorum; replicas left: {replicas}"),
         ),
     }
     if let Some(replica) = replication

@@ -193,7 +193,7 @@ impl Notifier {
             .iter()
             .filter(|(_, attempts)| attempts.failures >= FAILURES_REPORTED);
         let reasons: Vec<String> = failing
-            .map(|(name, attempts)| format!("webhook {name} fails: {}", attempts.last_error))
+            .map(|(name, attempts)| format!("webhook {name} is failing: {}", attempts.last_error))
             .collect();
         (!reasons.is_empty()).then(|| reasons.join("; "))
     }

@@ -60,7 +60,7 @@ pub(crate) fn check_caller(call: &ApiRequest) -> Result<Option<String>, Error> {
             Ok(Some(format!("the workers at {host}")))
         }
         None if call.route.id == Id::RegisterWorker => Ok(None),
-        None => Err(not_registered("the caller has no certificate of a worker")),
+        None => Err(not_registered("the client has no certificate for a worker")),
     }
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn check_incarnation(
     if call.api.handle.auth_mode() != AuthMode::Required || call.get(&INCARNATION) == known {
         return Ok(());
     }
-    let message = format!("the caller does not have the data directory of worker {worker}");
+    let message = format!("the client does not have the data directory of worker {worker}");
     Err(not_registered(message))
 }
 
@@ -148,10 +148,11 @@ fn authorize(state: &ClusterState, call: &ApiRequest) -> Result<(), Error> {
         Some(peer) => {
             let Identity { cluster, subject } = &peer.identity;
             refuse(format!(
-                "the caller has the certificate of {subject} in cluster {cluster}, not of worker {worker}"
+                "the client has the certificate of {subject} in cluster {cluster}, not of worker \
+                 {worker}"
             ))
         }
-        None => refuse(format!("the caller has no certificate of worker {worker}")),
+        None => refuse(format!("the client has no certificate for worker {worker}")),
     }
 }
 

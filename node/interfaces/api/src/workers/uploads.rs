@@ -219,7 +219,7 @@ fn check_writable(call: &ApiRequest, cluster: &state::ClusterState) -> Result<()
         .is_read_only(call.api.handle.log_time_ms())
     {
         let error = Error::new(Code::Conflict, "the cluster is read-only");
-        return Err(error.hint("end that with `seaworthy cluster read-only off`"));
+        return Err(error.hint("allow writes with `seaworthy cluster read-only off`"));
     }
     Ok(())
 }

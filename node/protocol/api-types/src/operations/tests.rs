@@ -44,7 +44,7 @@ fn collection(route: &Route) -> &str {
     &route.path[..at]
 }
 
-/// So that a new row does not forget the kind or the right of the rows next to it.
+/// So that a new row does not forget the kind or the permission of the rows next to it.
 #[test]
 fn operations_on_one_collection_need_the_same_rights() {
     let changes_access = |route: &&Route| {

@@ -68,7 +68,7 @@ pub(super) fn read(
             _ => report.unsupported(
                 key.line,
                 path,
-                "use host, or remove it and call other services by their names",
+                "use host, or remove it and reach other services by their names",
             ),
         },
         "pid" if node.text() == Some("host") => to.host_pid = true,

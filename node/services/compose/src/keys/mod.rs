@@ -145,7 +145,7 @@ pub(crate) fn read(
             "volumes" | "secrets" | "configs" | "version" => {}
             "name" if project.is_stack => {}
             "name" => {
-                let why = "ignored: only `seaworthy apply` gives names a prefix";
+                let why = "ignored: only `seaworthy apply` adds a prefix to names";
                 report.note(key.line, path, why);
             }
             "networks" => {} // Read above.

@@ -58,7 +58,8 @@ fn short_ports(path: &str, node: &Node, report: &mut Report) -> Option<Vec<Port>
     let (rest, targets) = text.rsplit_once(':').unwrap_or(("", text));
     let (address, hosts) = rest.rsplit_once(':').unwrap_or(("", rest));
     if hosts.is_empty() {
-        let why = "random host ports are not supported: write HOST:TARGET, or remove it if only services call this port";
+        let why = "random host ports are not supported: write HOST:TARGET, or remove it if only \
+                   services connect to this port";
         report.unsupported(node.line, path, why);
         return None;
     }

@@ -9,7 +9,9 @@ use service::networks::{DEFAULT, check_name, full_name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-const NO_ADDRESSES: &str = "a network only says who reaches whom, and workers choose the addresses: remove this key, and call services by their names";
+const NO_ADDRESSES: &str = "a network only controls which services can reach each other, and \
+                            workers choose the addresses: remove this key, and reach services by \
+                            their names";
 
 /// A network of the file.
 pub(super) struct Network {

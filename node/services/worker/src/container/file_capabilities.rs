@@ -38,6 +38,6 @@ pub(super) fn copy(from: impl AsFd, to: impl AsFd) {
 /// Some file systems have no such attributes, and most images work without them.
 fn warn(result: rustix::io::Result<()>) {
     if let Err(error) = result {
-        tracing::warn!(%error, "a program of an image loses its file capabilities");
+        tracing::warn!(%error, "a binary in an image loses its file capabilities");
     }
 }

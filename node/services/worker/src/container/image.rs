@@ -135,7 +135,7 @@ impl Digest {
     pub(super) fn expect(&self, found: &Digest, what: &str) -> Result<(), ExecutorError> {
         if self != found {
             return Err(super::temporary_error(format!(
-                "{what} is damaged or forged: its digest is {found}, expected {self}"
+                "{what} is corrupt or was tampered with: its digest is {found}, expected {self}"
             )));
         }
         Ok(())

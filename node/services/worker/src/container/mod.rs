@@ -288,7 +288,7 @@ impl ContainerExecutor {
         let process = match self.processes.start(self.plain(argv.clone())).await {
             Ok(process) => process,
             Err(error) => {
-                tracing::warn!(program = argv[0], %error, "cannot run a program for containers");
+                tracing::warn!(program = argv[0], %error, "cannot run a container helper command");
                 return false;
             }
         };

@@ -170,7 +170,7 @@ pub(super) fn check_no_link(action: &str, path: &Path) -> Result<(), ExecutorErr
     match parts.find(|part| part.is_symlink() && !is_system(part)) {
         None => Ok(()),
         Some(link) => Err(permanent_error(format!(
-            "cannot {action}: {} is a symbolic link; use the path that it leads to",
+            "cannot {action}: {} is a symbolic link; use the path that it points to",
             link.display()
         ))),
     }

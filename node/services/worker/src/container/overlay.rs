@@ -76,7 +76,8 @@ impl ContainerExecutor {
         let dir = bundle.join(LIMITED);
         if !on_io_thread(&self.io_thread, move || Ok(is_overlay(&bundle))).await? {
             return Err(permanent_error(
-                "this worker cannot enforce the size limit of a container, which needs root, overlay mounts, and an image that is no `rootfs:`",
+                "this worker cannot enforce the size limit of a container, which needs root, \
+                 overlay mounts, and an image that is not `rootfs:`",
             ));
         }
         let created = self.process.size_limits().create(&dir, bytes).await;

@@ -702,7 +702,7 @@ pub(super) fn read_record<T: DeserializeOwned>(file: &Path) -> Result<T, Executo
     let bytes = read(file, "the record of an image")?;
     serde_json::from_slice(&bytes).map_err(|error| {
         temporary_error(format!(
-            "{} is damaged ({error}): remove its directory, and the worker creates it again",
+            "{} is corrupt ({error}): remove its directory, and the worker creates it again",
             file.display()
         ))
     })

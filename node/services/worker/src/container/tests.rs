@@ -486,7 +486,7 @@ async fn an_image_is_pulled_once_verified_and_cached() {
         .manifests
         .insert(forged.clone(), Bytes::from(first.clone()));
     let refusal = worker.prepare(&forged).await.unwrap_err();
-    assert!(refusal.message.contains("forged"), "{refusal:?}");
+    assert!(refusal.message.contains("tampered"), "{refusal:?}");
 }
 
 #[tokio::test]
@@ -600,11 +600,11 @@ async fn a_damaged_blob_is_refused() {
         worker.registry.0.lock().unwrap().blobs = blobs.collect();
     };
     let kinds: [(&str, Spoil); 3] = [
-        ("forged", |bytes| {
+        ("tampered", |bytes| {
             bytes.iter().map(|byte| byte ^ 1).collect()
         }),
         ("interrupted", |bytes| bytes[1..].to_vec()),
-        ("longer", |bytes| [&bytes[..], b"x"].concat()),
+        ("larger", |bytes| [&bytes[..], b"x"].concat()),
     ];
     for (word, kind) in kinds {
         spoil(kind);

@@ -25,8 +25,8 @@ pub fn verify(path: &Path, records: &Path, table: &str) -> io::Result<()> {
     let is_missing = |point: &Path| !mounted.is_empty() && !mounted.contains(&resolve(point));
     let refuse = |point: &Path, otherwise: String| {
         Err(io::Error::other(format!(
-            "the file system of {} is not mounted at {}: mount it; to go on without its files, \
-             {otherwise}",
+            "the file system of {} is not mounted at {}: mount it; to continue without its \
+             files, {otherwise}",
             path.display(),
             point.display()
         )))

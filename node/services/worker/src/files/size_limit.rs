@@ -111,7 +111,7 @@ io::Error::new(io::ErrorKind::Unsupported, message)
             match ended.code {
                 Some(0) => Ok(()),
                 _ => Err(io::Error::other(
-                    output.lines().next().unwrap_or("a program has failed"),
+                    output.lines().next().unwrap_or("a helper command failed"),
                 )),
             }
         })

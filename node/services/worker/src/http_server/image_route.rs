@@ -28,7 +28,7 @@ pub(super) async fn serve(
     if !is_reader && server.security.check_reader(peer).is_err()
         || !request.ticket.is_valid(own.incarnation)
     {
-        let message = "managers have not allowed the caller to read this image";
+        let message = "managers have not allowed this client to read this image";
         return Err(Error::new(Code::Forbidden, message));
     }
     let part = server.executor.read_blob(request).await?;

@@ -163,7 +163,7 @@ async fn connection(server: Arc<Server>, stream: Stream, turn: Arc<Turn>) {
             if turn.counted.is_container() && !is_public {
                 let message = "a container may only read /health and /metrics from a worker";
                 return Ok(refused(
-                    &Error::new(Code::Forbidden, message).hint("ask a manager"),
+                    &Error::new(Code::Forbidden, message).hint("send the request to a manager"),
                 ));
             }
             turn.wait().await;

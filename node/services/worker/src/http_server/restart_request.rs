@@ -21,7 +21,7 @@ impl RestartRequest {
     pub(crate) fn request(&self) -> Result<(), Error> {
         if !self.is_possible.load(Ordering::Relaxed) {
             let error = Error::new(Code::Conflict, "this worker cannot be restarted alone");
-            return Err(error.hint("it is part of `seaworthy dev`: restart that program"));
+            return Err(error.hint("it is part of `seaworthy dev`: restart that process"));
         }
         self.requested.cancel();
         Ok(())

@@ -18,7 +18,7 @@ pub(super) async fn serve(
     request: http::Request<Incoming>,
 ) -> Result<Bytes, Error> {
     check_manager(server, peer, request.headers(), "seaworthy volume").await?;
-    let invalid = || Error::new(Code::InvalidArgument, "this is no request for a volume");
+    let invalid = || Error::new(Code::InvalidArgument, "invalid volume request");
     let body = Limited::new(request.into_body(), BODY_BYTES_MAX).collect();
     let body = body.await.map_err(|_| invalid())?.to_bytes();
     let decoded = decode::<Request>(&body).filter(|(request, _)| is_plain(&request.dir));

@@ -157,7 +157,7 @@ impl Security {
         let is_token_old = lock(&self.0.state).is_token_old;
         if is_token_old && !has_certificate {
             return Err(
-                "the authority in the join token was replaced: start the worker with a new token"
+                "the CA in the join token was replaced: start the worker with a new token"
                     .to_owned(),
             );
         }
@@ -352,7 +352,7 @@ impl Security {
             }
             None => {
                 let message = "only managers may read this from a worker";
-                Err(Error::new(Code::Forbidden, message).hint("ask a manager"))
+                Err(Error::new(Code::Forbidden, message).hint("send the request to a manager"))
             }
         }
     }
@@ -374,6 +374,6 @@ impl Security {
         }
         let message =
             "only nodes of its cluster, with a valid certificate, may read this from a worker";
-        Err(Error::new(Code::Forbidden, message).hint("ask a manager"))
+        Err(Error::new(Code::Forbidden, message).hint("send the request to a manager"))
     }
 }

@@ -94,9 +94,9 @@ impl Execs {
         if running >= RUNNING_MAX || all.len() >= KEPT_MAX {
             let error = Error::new(
                 Code::Overloaded,
-                "this worker runs too many programs for `exec`",
+                "this worker has too many `exec` sessions",
             );
-            return Err(error.hint("retry when some have ended"));
+            return Err(error.hint("retry when some have exited"));
         }
         all.insert(
             key,
@@ -119,7 +119,7 @@ impl Execs {
                 offset: part.offset,
                 closed: true,
             };
-            let error = || Error::new(Code::Conflict, "the program was started without `stdin`");
+            let error = || Error::new(Code::Conflict, "the command was started without `stdin`");
             return exec.end.as_ref().map(|_| has_ended).ok_or_else(error);
         };
         input.write(part.offset, data, part.close)
@@ -140,7 +140,7 @@ impl ProcessExecutor {
     /// Starts a program, and returns its id.
     pub(crate) async fn launch_exec(&self, key: Key, mut launch: Launch) -> Result<u64, Error> {
         let failed =
-            |error| Error::new(Code::Conflict, format!("cannot start the program: {error}"));
+            |error| Error::new(Code::Conflict, format!("cannot start the command: {error}"));
         let input = launch
             .has_input
             .then(Input::new)
@@ -206,7 +206,7 @@ impl ProcessExecutor {
                 (Err(_), Err(error)) => {
                     // In a container, programs such as `su` remove the marker.
                     if let Err(error) = self.processes.kill_descendants(process).await {
-                        tracing::warn!(%process, %error, "cannot kill a program of `exec`");
+                        tracing::warn!(%process, %error, "cannot kill an `exec` process");
                     }
                     self.kill_marked(mark).await;
                     self.kill(process);
@@ -259,7 +259,7 @@ impl ProcessExecutor {
         // A program with little output is not killed because of another one.
         if total > OUTPUT_BYTES_MAX && bytes > PAGE_BYTES_MAX {
             let message = format!(
-                "the program was killed: a worker keeps only {} MiB of output",
+                "the command was killed: a worker keeps only {} MiB of output",
                 OUTPUT_BYTES_MAX >> 20
             );
             return Err(Error::new(Code::Conflict, message).hint("write the output to a volume"));
@@ -333,9 +333,9 @@ impl ProcessExecutor {
 }
 
 pub(crate) fn not_found(task: TaskId, id: u64) -> Error {
-    let error = Error::new(Code::NotFound, format!("task {task} has no program {id}"));
+    let error = Error::new(Code::NotFound, format!("task {task} has no exec session {id}"));
     error.hint(
-        "a program is forgotten when its worker restarts, or nobody reads its output for 30 s",
+        "a session is dropped when its worker restarts, or its output is not read for 30 s",
     )
 }
 

@@ -661,7 +661,7 @@ impl Executor for ProcessExecutor {
             if request.terminal.is_some() {
                 let error = Error::new(
                     Code::Conflict,
-                    "only a program in a container can have a terminal",
+                    "only a command in a container can have a terminal",
                 );
                 return Err(error.hint("run it without --tty"));
             }

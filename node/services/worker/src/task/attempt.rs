@@ -50,13 +50,13 @@ impl Task {
         assert!(!self.must_stop(), "nothing starts once the task must stop");
         assert!(
             matches!(self.phase, Phase::Waiting { .. }),
-            "the previous attempt has not ended"
+            "the previous attempt has not exited"
         );
         if self.lease_stop_ms(timing) <= now_ms {
             return self.set_message(if self.assignment.spec.lease {
                 "waiting for a lease from the managers"
             } else {
-                "waiting for the end of an earlier process"
+                "waiting for an earlier process to exit"
             });
         }
         let may_repeat = self.assignment.spec.restart.condition != RestartCondition::Never;

@@ -183,7 +183,7 @@ fn hear(health: &mut PeerHealth, question: Question, answer: Result<Serving, Str
             let again = Duration::from_millis(answer.ask_again_ms);
             health.hear(question, &answer.tasks, again);
         }
-        Err(why) => tracing::debug!(worker = %question.worker, why, "a worker does not answer"),
+        Err(why) => tracing::debug!(worker = %question.worker, why, "a worker does not respond"),
     }
 }
 

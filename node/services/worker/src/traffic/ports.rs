@@ -148,7 +148,7 @@ impl TaskPorts {
                 )))
             }
             (Some(_), _) if spec.container.host_network => {
-                self.take_targets(assignment, "the service asks for that")
+                self.take_targets(assignment, "the service requests it")
                     .await
             }
             (Some(_), Networking::Host(why)) => self.take_targets(assignment, why).await,

@@ -288,7 +288,7 @@ fn split(path: &Path) -> io::Result<(Vec<&OsStr>, &OsStr)> {
         match component {
             Component::Normal(name) => names.push(name),
             Component::CurDir => {}
-            _ => return Err(invalid("the path leads out of the volume")),
+            _ => return Err(invalid("the path points outside the volume")),
         }
     }
     let last = names.pop().unwrap_or(".".as_ref());
@@ -298,7 +298,7 @@ fn split(path: &Path) -> io::Result<(Vec<&OsStr>, &OsStr)> {
 /// Tells a fault of the archive from one of the disk.
 fn bad_path(error: io::Error) -> io::Error {
     match Errno::from_io_error(&error) {
-        Some(Errno::NOTDIR | Errno::LOOP) => invalid("the path leads through a link or a file"),
+        Some(Errno::NOTDIR | Errno::LOOP) => invalid("the path passes through a link or a file"),
         Some(Errno::NOENT) => invalid("the target of the link is not in the archive"),
         _ => error,
     }

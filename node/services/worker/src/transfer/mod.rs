@@ -381,6 +381,6 @@ fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
 }
 
 pub(crate) fn interrupted() -> io::Error {
-    let message = "the export has ended, perhaps by a restart of the worker: begin it again";
+    let message = "the export has ended, possibly because the worker restarted: start it again";
     io::Error::new(ErrorKind::ConnectionReset, message)
 }

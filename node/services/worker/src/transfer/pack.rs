@@ -139,7 +139,8 @@ impl Packer {
             (Event::Leave, _) => self.count_change(&entry.stat),
             (Event::Mount, _) => {
                 return Err(io::Error::other(
-                    "this is a mount point inside the volume, and a copy would lack its files: unmount it on the worker, or make it a volume of its own",
+                    "this is a mount point inside the volume, and a copy would omit its files: \
+                     unmount it on the worker, or make it a volume of its own",
                 ));
             }
             (Event::Enter, _) => {

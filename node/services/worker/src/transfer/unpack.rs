@@ -124,7 +124,8 @@ impl Unpacker {
         checked.set_cksum();
         if header.cksum().ok() != checked.cksum().ok() {
             return Err(invalid(
-                "the input is damaged, or no tar archive; if it is compressed, pipe it through a program such as `gunzip`",
+                "the input is corrupt or not a tar archive; if it is compressed, pipe it through \
+                 a program such as `gunzip`",
             ));
         }
         let kind = header.entry_type();

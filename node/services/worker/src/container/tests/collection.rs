@@ -88,7 +88,7 @@ async fn a_layer_cannot_take_the_diff_id_of_another() {
         .registry
         .put_layers("h/evil:1", &[archive(&[("a", "evil")])], &ids);
     let refusal = worker.prepare("h/evil:1").await.unwrap_err();
-    assert!(refusal.message.contains("forged"), "{refusal:?}");
+    assert!(refusal.message.contains("tampered"), "{refusal:?}");
     assert!(worker.entries("layers").is_empty());
 }
 
