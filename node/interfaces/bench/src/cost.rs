@@ -8,20 +8,20 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// Resources used by every process, by process: several nodes may share one (`seaworthy dev`).
-pub(crate) struct Costs(BTreeMap<String, Cost>);
+pub struct Costs(BTreeMap<String, Cost>);
 
 /// Resources used by one process since it started, or by all nodes during a measurement.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Cost {
+pub struct Cost {
     /// None if a node does not report it.
-    pub(crate) cpu_seconds: Option<f64>,
+    pub cpu_seconds: Option<f64>,
     /// None if a node does not report it.
-    pub(crate) write_bytes: Option<f64>,
+    pub write_bytes: Option<f64>,
 }
 
 impl Costs {
     /// Reads `/stats` of every node. Nodes that do not respond or do not report it are left out.
-    pub(crate) async fn read(remote: &Remote, nodes: &[String]) -> Self {
+    pub async fn read(remote: &Remote, nodes: &[String]) -> Self {
         let asked = nodes.iter().map(|node| async move {
             let reply = remote.send_to(node, Call::<ShowStats>::new()).await.ok()?;
             process_cost(node, &reply.json()?)
@@ -30,7 +30,7 @@ impl Costs {
     }
 
     /// The difference to `before`, for processes that responded both times.
-    pub(crate) fn since(&self, before: &Costs) -> Cost {
+    pub fn since(&self, before: &Costs) -> Cost {
         let sum = |part: fn(&Cost) -> Option<f64>| {
             let each = self.0.iter().map(|(process, now)| {
                 let then = before.0.get(process)?;

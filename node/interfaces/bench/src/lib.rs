@@ -2,8 +2,8 @@
 //! (requests have due times).
 //!
 //! Reading order: `plan`, what to send and when; `wire`, the bytes of requests and responses;
-//! `connection`, the loop of one connection; [`report`], the results; `cost`, resources used by
-//! the cluster. [`workers`] is a separate benchmark of workers and services.
+//! `connection`, the loop of one connection; [`report`], the results; [`cost`], resources used by
+//! the cluster.
 //!
 //! In the open loop, latency is measured from the time at which a request was due, so that a stall
 //! of the cluster affects every request that was due during it (no coordinated omission). Requests
@@ -12,11 +12,10 @@
 //! patched in place and sent with one write, a response is reduced to its status and length.
 
 mod connection;
-mod cost;
+pub mod cost;
 mod plan;
 pub mod report;
 mod wire;
-pub mod workers;
 
 use base::error;
 use client::remote::{Error, Remote, address, leader_of};

@@ -150,6 +150,6 @@ fn millis(micros: u64) -> f64 {
 }
 
 /// Rounds to three decimals; the rest is noise.
-pub(crate) fn rounded(number: f64) -> f64 {
+pub fn rounded(number: f64) -> f64 {
     (number * 1000.0).round() / 1000.0
 }

@@ -1,7 +1,7 @@
 //! The command line of benchmarks.
 
 use crate::args::duration;
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, ValueEnum};
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -15,10 +15,7 @@ pub enum Op {
 }
 
 #[derive(Clone, Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
 pub struct Bench {
-    #[command(subcommand)]
-    pub verb: Option<BenchVerb>,
     /// Number of clients, each with one connection and one request in flight
     #[arg(long, default_value_t = 64, value_name = "N",
           value_parser = clap::value_parser!(u32).range(1..=65_536))]
@@ -53,47 +50,4 @@ pub struct Bench {
     /// Connect only to the leader, instead of to all endpoints round-robin
     #[arg(long)]
     pub leader_only: bool,
-}
-
-#[derive(Clone, Debug, Subcommand)]
-pub enum BenchVerb {
-    /// Benchmark heartbeats, scheduling and service requests with mock workers that run no
-    /// processes
-    #[command(after_help = "\
-Examples:
-  seaworthy bench fleet
-  seaworthy bench fleet --workers 1000 --tasks 1,60,1000,10000 --clients 64 --output json
-
-The cluster must have no services. The benchmark removes its workers and services at the end.")]
-    Fleet(BenchFleet),
-}
-
-#[derive(Clone, Debug, Args)]
-pub struct BenchFleet {
-    /// Number of mock workers, each with one heartbeat per second
-    #[arg(long, default_value_t = 100, value_name = "N",
-          value_parser = clap::value_parser!(u32).range(1..=8_192))]
-    pub workers: u32,
-    /// Replica counts of the services to start and remove, one service at a time
-    #[arg(long, default_value = "1,60,1000", value_delimiter = ',', value_name = "N,...",
-          value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub tasks: Vec<u32>,
-    /// Number of services to create, update and remove concurrently; 0 for none
-    #[arg(long, default_value_t = 500, value_name = "N",
-          value_parser = clap::value_parser!(u32).range(0..=100_000))]
-    pub services: u32,
-    /// Number of replicas of each of these services; 0 to measure only the requests
-    #[arg(long, default_value_t = 1, value_name = "N",
-          value_parser = clap::value_parser!(u32).range(0..=100))]
-    pub replicas: u32,
-    /// Number of clients that send these requests, each with one request in flight
-    #[arg(long, default_value_t = 8, value_name = "N",
-          value_parser = clap::value_parser!(u32).range(1..=4_096))]
-    pub clients: u32,
-    /// How long to measure heartbeats while the cluster is idle
-    #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
-    pub duration: Duration,
-    /// Timeout for all tasks to start or to stop
-    #[arg(long, default_value = "120s", value_parser = duration, value_name = "TIME")]
-    pub task_timeout: Duration,
 }

@@ -2,13 +2,14 @@
 //! and stop, many small services are created, updated and removed. At the end everything is
 //! removed.
 
-use super::clients::Clients;
-use super::connection::Dialer;
-use super::report::{Report, Row};
-use super::worker::{LABEL, Worker};
-use super::worker_pool::{Progress, WorkerPool};
-use crate::cost::{Cost, Costs};
-use crate::report::Tally;
+use crate::Options;
+use crate::clients::Clients;
+use crate::connection::Dialer;
+use crate::report::{Report, Row};
+use crate::worker::{LABEL, Worker};
+use crate::worker_pool::{Progress, WorkerPool};
+use bench::cost::{Cost, Costs};
+use bench::report::Tally;
 use api_types::header::ConsistencyName;
 use api_types::operations::{
     CreateService, CreateToken, ListNodes, ListServices, PutService, RemoveNode, RemoveService,
@@ -34,20 +35,6 @@ const POLL_ALL_INTERVAL: Duration = Duration::from_millis(100);
 /// Lifetime of the token, milliseconds. Workers send the token with each registration.
 const TOKEN_MS: u64 = 3_600_000;
 
-#[derive(Clone, Debug)]
-pub struct Options {
-    pub workers: u32,
-    /// Replicas of the services that start and stop one after the other.
-    pub tasks: Vec<u32>,
-    /// Services that are created, updated and removed concurrently, and the replicas of each.
-    pub services: u32,
-    pub replicas: u32,
-    pub clients: u32,
-    /// How long heartbeats of an idle cluster are measured.
-    pub duration: Duration,
-    pub task_timeout: Duration,
-}
-
 /// A running benchmark.
 struct FleetBench<'a> {
     options: &'a Options,
@@ -60,7 +47,7 @@ struct FleetBench<'a> {
 }
 
 /// Runs the benchmark against the cluster `remote`.
-pub async fn run(
+pub(crate) async fn run(
     options: &Options,
     remote: &Remote,
     env: &Env,
@@ -81,7 +68,7 @@ pub async fn run(
         .await?;
     // The tasks of the mock workers are stopped before the cluster removes the workers.
     let workers = TaskGroup::default();
-    let tag = env.rngs.stream("bench fleet").next_u64() & 0xffff;
+    let tag = env.rngs.stream("fleet-load").next_u64() & 0xffff;
     let tag = format!("bench-{tag:04x}");
     let managers = remote.endpoints.clone();
     let mut bench = FleetBench {

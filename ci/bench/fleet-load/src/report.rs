@@ -1,31 +1,31 @@
 //! The results of the fleet benchmark: one row per measurement.
 
-use crate::cost::Cost;
-use crate::report::{Tally, rounded};
+use bench::cost::Cost;
+use bench::report::{Tally, rounded};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// One measurement.
 #[derive(Clone, Debug)]
-pub(super) struct Row {
-    pub(super) what: String,
+pub(crate) struct Row {
+    pub(crate) what: String,
     /// Number of events, and the latency of each.
-    pub(super) tally: Tally,
+    pub(crate) tally: Tally,
     /// Total time.
-    pub(super) took: Duration,
+    pub(crate) took: Duration,
     /// Resources used by the nodes in this time, if measured.
-    pub(super) cost: Cost,
+    pub(crate) cost: Cost,
 }
 
 #[derive(Clone, Debug)]
-pub struct Report {
-    pub(super) workers: u32,
-    pub(super) clients: u32,
+pub(crate) struct Report {
+    pub(crate) workers: u32,
+    pub(crate) clients: u32,
     /// Measurements in the order in which they were made.
-    pub(super) rows: Vec<Row>,
+    pub(crate) rows: Vec<Row>,
     /// Failed requests of workers, by kind.
-    pub worker_errors: BTreeMap<String, u64>,
+    pub(crate) worker_errors: BTreeMap<String, u64>,
 }
 
 impl Row {
@@ -60,7 +60,7 @@ impl Row {
 }
 
 impl Report {
-    pub fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         let lines: Vec<Value> = self.rows.iter().map(Row::json).collect();
         json!({
             "workers": self.workers,

@@ -1,17 +1,18 @@
 //! Test of the fleet benchmark against a real node.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "tests run in the real world: #[tokio::test] builds a runtime"
-)]
 
-use crate::test_terminal::{CommandRun, TestTerminal};
+use crate::{Options, measure};
+use api_types::Call;
+use api_types::operations::CreateService;
 use base::config::Config;
 use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::Role;
+use clap::Parser;
+use client::remote::Remote;
 use manager_api::Handle;
-use rt::real;
+use rt::{TaskGroup, real};
 use serde_json::{Value, json};
+use service::Spec;
 use std::time::Duration;
 
 /// Number of services, workers and tokens in the cluster.
@@ -26,9 +27,7 @@ async fn left(handle: &Handle) -> (usize, usize, usize) {
     )
 }
 
-fn lines(typed: &CommandRun) -> Vec<Value> {
-    assert_eq!(typed.code, 0, "{}", typed.err);
-    let report: Value = serde_json::from_str(&typed.out).unwrap();
+fn lines(report: &Value) -> Vec<Value> {
     assert_eq!(report["worker_errors"], json!({}), "{report}");
     report["lines"].as_array().unwrap().clone()
 }
@@ -47,12 +46,13 @@ async fn all_phases_are_measured_and_cleaned_up() {
     let leads = status.wait_for(|status| status.role == Role::Leader);
     let limit = Duration::from_secs(20);
     env.clock.timeout(limit, leads).await.unwrap().unwrap();
-    let mut terminal = TestTerminal::new(|_| (500, String::new())).await;
-    terminal.address.clone_from(&running.http_address);
+    let run = async |flags: &str| {
+        let line = format!("fleet-load --endpoints {} {flags}", running.http_address);
+        measure(&Options::parse_from(line.split(' ')), &env).await
+    };
 
-    let line =
-        "bench fleet --workers 5 --tasks 1,12 --services 6 --clients 3 --duration 1s --output json";
-    let all = lines(&terminal.run(line).await);
+    let flags = "--workers 5 --tasks 1,12 --services 6 --clients 3 --duration 1s";
+    let all = lines(&run(flags).await.unwrap());
     let counts: Vec<_> = all
         .iter()
         .map(|line| line["count"].as_u64().unwrap())
@@ -68,9 +68,8 @@ async fn all_phases_are_measured_and_cleaned_up() {
     assert!(all[4]["p50_ms"].as_f64().unwrap() > 0.0);
     assert_eq!(left(&handle).await, (0, 0, 0));
 
-    let requests =
-        "bench fleet --workers 1 --tasks 1 --services 6 --replicas 0 --duration 1s --output json";
-    let requests = lines(&terminal.run(requests).await);
+    let flags = "--workers 1 --tasks 1 --services 6 --replicas 0 --duration 1s";
+    let requests = lines(&run(flags).await.unwrap());
     let whats: Vec<_> = requests[4..7].iter().map(|line| &line["what"]).collect();
     assert_eq!(
         whats,
@@ -82,14 +81,12 @@ async fn all_phases_are_measured_and_cleaned_up() {
     );
     assert_eq!(left(&handle).await, (0, 0, 0));
 
-    let spec = json!({ "name": "web", "command": ["web"] }).to_string();
-    let mut desk = terminal;
-    desk.files.insert("web.json".into(), spec);
-    let created = desk.run("service create --file web.json").await;
-    assert_eq!(created.code, 0, "{created:?}");
-    let refused = desk.run("bench fleet").await;
-    assert_eq!(refused.code, 1, "{refused:?}");
-    assert!(refused.err.contains("web"), "{refused:?}");
+    let (tasks, endpoints) = (TaskGroup::default(), vec![running.http_address.clone()]);
+    let remote = Remote::new(&env, &tasks, endpoints, client::Options::default());
+    let create = Call::<CreateService>::new().body(&Spec::new("web", &["web"]));
+    remote.send(create).await.unwrap();
+    let refused = run("--workers 1").await.unwrap_err();
+    assert!(refused.to_string().contains("web"), "{refused}");
     handle.stop("test").await;
     assert!(!running.ended().await.poisoned);
 }

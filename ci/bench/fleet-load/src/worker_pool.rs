@@ -1,7 +1,7 @@
 //! State shared by all mock workers: their identity and their counts.
 
-use super::connection::kind_of;
-use crate::report::Tally;
+use crate::connection::kind_of;
+use bench::report::Tally;
 use base::error::Error;
 use base::sync::lock;
 use rt::Instant;
@@ -29,11 +29,11 @@ struct Counts {
 }
 
 /// State shared by all mock workers.
-pub(super) struct WorkerPool {
+pub(crate) struct WorkerPool {
     /// Prefix of the workers' names, and the value of the label by which services select them.
-    pub(super) tag: String,
-    pub(super) token: String,
-    pub(super) managers: Vec<String>,
+    pub(crate) tag: String,
+    pub(crate) token: String,
+    pub(crate) managers: Vec<String>,
     /// The lock is never held across an await.
     counts: Mutex<Counts>,
     /// Notified when a count has increased.
@@ -42,14 +42,14 @@ pub(super) struct WorkerPool {
 
 /// Numbers of registered workers, and of tasks acknowledged as running and as stopped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Progress {
-    pub(super) joined: u64,
-    pub(super) running: u64,
-    pub(super) stopped: u64,
+pub(crate) struct Progress {
+    pub(crate) joined: u64,
+    pub(crate) running: u64,
+    pub(crate) stopped: u64,
 }
 
 impl WorkerPool {
-    pub(super) fn new(tag: String, token: String, managers: Vec<String>) -> Self {
+    pub(crate) fn new(tag: String, token: String, managers: Vec<String>) -> Self {
         WorkerPool {
             tag,
             token,
@@ -60,7 +60,7 @@ impl WorkerPool {
     }
 
     /// Resets the task counts and their start time.
-    pub(super) fn reset_tasks(&self, now: Instant) {
+    pub(crate) fn reset_tasks(&self, now: Instant) {
         let mut counts = lock(&self.counts);
         counts.began = now;
         counts.running = Tally::new();
@@ -68,23 +68,23 @@ impl WorkerPool {
     }
 
     /// Counts a worker that was registered for the first time.
-    pub(super) fn count_registration(&self, waited: Duration) {
+    pub(crate) fn count_registration(&self, waited: Duration) {
         lock(&self.counts).joined.done(waited, true);
         self.changed.notify_one();
     }
 
-    pub(super) fn count_heartbeat(&self, waited: Duration) {
+    pub(crate) fn count_heartbeat(&self, waited: Duration) {
         lock(&self.counts).heartbeats.done(waited, true);
     }
 
     /// Counts an error of a worker.
-    pub(super) fn count_error(&self, error: &Error) {
+    pub(crate) fn count_error(&self, error: &Error) {
         let mut counts = lock(&self.counts);
         *counts.errors.entry(kind_of(error)).or_default() += 1;
     }
 
     /// Counts tasks that a manager acknowledged as running and as stopped.
-    pub(super) fn count_acknowledged(&self, running: usize, stopped: usize, now: Instant) {
+    pub(crate) fn count_acknowledged(&self, running: usize, stopped: usize, now: Instant) {
         let mut counts = lock(&self.counts);
         let since = now.since(counts.began);
         (0..running).for_each(|_| counts.running.done(since, true));
@@ -93,7 +93,7 @@ impl WorkerPool {
         self.changed.notify_one();
     }
 
-    pub(super) fn progress(&self) -> Progress {
+    pub(crate) fn progress(&self) -> Progress {
         let counts = lock(&self.counts);
         Progress {
             joined: counts.joined.finished,
@@ -103,29 +103,29 @@ impl WorkerPool {
     }
 
     /// Waits until `is` returns true for the counts.
-    pub(super) async fn wait_until(&self, is: impl Fn(Progress) -> bool) {
+    pub(crate) async fn wait_until(&self, is: impl Fn(Progress) -> bool) {
         while !is(self.progress()) {
             self.changed.notified().await;
         }
     }
 
-    pub(super) fn take_joined(&self) -> Tally {
+    pub(crate) fn take_joined(&self) -> Tally {
         std::mem::take(&mut lock(&self.counts).joined)
     }
 
-    pub(super) fn take_heartbeats(&self) -> Tally {
+    pub(crate) fn take_heartbeats(&self) -> Tally {
         std::mem::take(&mut lock(&self.counts).heartbeats)
     }
 
-    pub(super) fn running(&self) -> Tally {
+    pub(crate) fn running(&self) -> Tally {
         lock(&self.counts).running.clone()
     }
 
-    pub(super) fn stopped(&self) -> Tally {
+    pub(crate) fn stopped(&self) -> Tally {
         lock(&self.counts).stopped.clone()
     }
 
-    pub(super) fn take_errors(&self) -> BTreeMap<String, u64> {
+    pub(crate) fn take_errors(&self) -> BTreeMap<String, u64> {
         std::mem::take(&mut lock(&self.counts).errors)
     }
 }

@@ -12,17 +12,17 @@ use std::time::Duration;
 
 /// Everything needed to open connections.
 #[derive(Clone)]
-pub(super) struct Dialer {
-    pub(super) net: Net,
-    pub(super) clock: Clock,
+pub(crate) struct Dialer {
+    pub(crate) net: Net,
+    pub(crate) clock: Clock,
     /// The connections run as these tasks.
-    pub(super) tasks: TaskGroup,
+    pub(crate) tasks: TaskGroup,
     /// Timeout for connecting and for a response.
-    pub(super) timeout: Duration,
+    pub(crate) timeout: Duration,
 }
 
 /// A connection that is opened when it is first needed.
-pub(super) struct ManagerConnection {
+pub(crate) struct ManagerConnection {
     dialer: Dialer,
     /// `host:port`.
     manager: String,
@@ -30,7 +30,7 @@ pub(super) struct ManagerConnection {
 }
 
 impl ManagerConnection {
-    pub(super) fn new(dialer: Dialer, manager: String) -> Self {
+    pub(crate) fn new(dialer: Dialer, manager: String) -> Self {
         ManagerConnection {
             pool: Pool::new(dialer.clock.clone()),
             dialer,
@@ -39,7 +39,7 @@ impl ManagerConnection {
     }
 
     /// Calls an operation. The timeout is extended by `more`, for requests that the manager holds.
-    pub(super) async fn call<O: Operation>(
+    pub(crate) async fn call<O: Operation>(
         &self,
         call: Call<O>,
         more: Duration,
@@ -48,7 +48,7 @@ impl ManagerConnection {
     }
 
     /// Sends a request and returns the body of a successful response.
-    pub(super) async fn send(&self, call: CallParts, more: Duration) -> Result<Bytes, Error> {
+    pub(crate) async fn send(&self, call: CallParts, more: Duration) -> Result<Bytes, Error> {
         let (dialer, manager, pool) = (&self.dialer, &self.manager, &self.pool);
         let request = request::build(manager, call, None)?;
         let open = || Connection::open(&dialer.net, &dialer.tasks, manager);
@@ -63,6 +63,6 @@ impl ManagerConnection {
 }
 
 /// The name under which an error is counted.
-pub(super) fn kind_of(error: &Error) -> String {
+pub(crate) fn kind_of(error: &Error) -> String {
     format!("{:?}", error.code)
 }

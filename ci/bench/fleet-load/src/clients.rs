@@ -1,7 +1,7 @@
 //! Sends many requests with a few clients, each with one connection and one request in flight.
 
-use super::connection::{Dialer, ManagerConnection, kind_of};
-use crate::report::Tally;
+use crate::connection::{Dialer, ManagerConnection, kind_of};
+use bench::report::Tally;
 use api_types::CallParts;
 use base::error::{self, Code};
 use base::sync::lock;
@@ -15,19 +15,19 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-pub(super) struct Clients {
-    pub(super) dialer: Dialer,
+pub(crate) struct Clients {
+    pub(crate) dialer: Dialer,
     /// Addresses of managers. Clients are spread over them.
-    pub(super) managers: Vec<String>,
-    pub(super) count: u32,
+    pub(crate) managers: Vec<String>,
+    pub(crate) count: u32,
     /// For the pauses between attempts.
-    pub(super) rngs: Rngs,
+    pub(crate) rngs: Rngs,
 }
 
 impl Clients {
     /// Sends the requests `request(0)` to `request(requests - 1)`. The latency of each is measured
     /// from its first attempt to its success.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         requests: u64,
         request: impl Fn(u64) -> CallParts,

@@ -4,8 +4,8 @@
 //! registration writes no log entry. So this is no more expensive than the behaviour of a real
 //! worker, and simpler.
 
-use super::connection::{Dialer, ManagerConnection};
-use super::worker_pool::WorkerPool;
+use crate::connection::{Dialer, ManagerConnection};
+use crate::worker_pool::WorkerPool;
 use api_types::Call;
 use api_types::operations::{PollAssignments, RegisterWorker, SendHeartbeat, SendReports};
 use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, EPOCH, INCARNATION, WAIT_MS, WORKER};
@@ -43,7 +43,7 @@ const CAPACITY: Amounts = Amounts {
     memory_bytes: 256 << 30,
 };
 /// The label by which services select the workers of a benchmark.
-pub(super) const LABEL: &str = "bench";
+pub(crate) const LABEL: &str = "bench";
 
 /// Tasks and reports of a mock worker.
 #[derive(Default)]
@@ -57,7 +57,7 @@ struct WorkerState {
     assignments_version: u64,
 }
 
-pub(super) struct Worker {
+pub(crate) struct Worker {
     pool: Arc<WorkerPool>,
     dialer: Dialer,
     identity: Identity,
@@ -72,7 +72,7 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    pub(super) fn new(number: usize, pool: Arc<WorkerPool>, dialer: Dialer, env: &Env) -> Self {
+    pub(crate) fn new(number: usize, pool: Arc<WorkerPool>, dialer: Dialer, env: &Env) -> Self {
         let mut rng = env.rngs.stream(&format!("bench worker {number}"));
         let incarnation = Incarnation(rng.next_u64());
         let name = format!("{}-{number}", pool.tag);
@@ -93,7 +93,7 @@ impl Worker {
     }
 
     /// Runs until its task is stopped.
-    pub(super) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let began = self.dialer.clock.now();
         let mut is_known = false;
         let mut attempts = Attempts::idempotent(&Retry::unlimited(PAUSE, PAUSE));
