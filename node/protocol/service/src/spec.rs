@@ -291,7 +291,8 @@ pub struct Update {
     #[schemars(range(max = TIME_MS_MAX))]
     pub monitor_ms: u64,
     /// Maximum time from assignment to running, milliseconds. Pulling the image has its own limit,
-    /// ten times as long.
+    /// ten times as long. A task that has not crashed also gets the start period and the retries of
+    /// its health check, if those are longer.
     #[schemars(range(max = TIME_MS_MAX))]
     pub progress_ms: u64,
     /// Maximum share of new tasks that may fail, percent.
@@ -626,6 +627,13 @@ impl Health {
             start_period_ms: 0,
             start_interval_ms: 0,
         }
+    }
+
+    /// How long a task may take to pass its first check, milliseconds.
+    pub fn start_timeout_ms(&self) -> u64 {
+        let retries = u64::from(self.retries.max(1));
+        let retries_ms = self.interval_ms.saturating_mul(retries);
+        retries_ms.saturating_add(self.start_period_ms)
     }
 }
 

@@ -14,7 +14,8 @@ use super::shutdown::starts_first;
 use super::slots::{ReplacementPolicy, Slot, has_placed_volume, is_drained, preferred_task};
 use super::usage::ClusterUsage;
 use base::types::WorkerId;
-use service::spec::{Mode, OnFailure};
+use service::container::START_PERIOD_MS;
+use service::spec::{Health, HealthCheck, Mode, OnFailure, Spec};
 use service::status::Phase;
 use service::{Desired, State};
 
@@ -80,7 +81,12 @@ impl<'a> Round<'a> {
                 Some(task.changed_ms),
                 progress_ms.saturating_mul(PULL_TIME_FACTOR),
             ),
-            State::Starting => (Some(task.changed_ms), progress_ms),
+            State::Starting if task.restarting => (Some(task.changed_ms), progress_ms),
+            // A database that migrates its data must not be stopped while its check still waits.
+            State::Starting => (
+                Some(task.changed_ms),
+                progress_ms.max(start_timeout_ms(&service.current.spec)),
+            ),
             // What was before the rollout is not its fault.
             State::Running if task.restarting => {
                 let since_ms = task.unstable_since_ms;
@@ -585,6 +591,24 @@ fn failed_early(service: &Service, task: &Task) -> bool {
     let good_ms = task.up_since_ms().map(|ms| ms.saturating_add(monitor_ms));
     let early = good_ms.is_none_or(|good_ms| task.changed_ms < good_ms);
     failed && early && task.changed_ms >= service.rollout.started_ms
+}
+
+/// How long the health check of a task waits for its first success, milliseconds. Only workers know
+/// the check of an image, so that one is assumed to have the default timings.
+fn start_timeout_ms(spec: &Spec) -> u64 {
+    let overrides = &spec.container.image_health;
+    match &spec.health {
+        Some(health) => health.start_timeout_ms(),
+        None if spec.image.is_none() || overrides.disable => 0,
+        None => {
+            let command = Vec::new();
+            let assumed = Health {
+                start_period_ms: START_PERIOD_MS,
+                ..Health::new(HealthCheck::Exec { command })
+            };
+            overrides.apply(assumed).start_timeout_ms()
+        }
+    }
 }
 
 /// The number of slots at which a canary rollout waits next. None if there is no canary or the last

@@ -5,7 +5,7 @@ use super::place::sole_worker;
 use super::testing::{SimulatedCluster, spec};
 use super::{Change, Reconciler};
 use base::types::{ServiceId, TaskId, WorkerId};
-use service::spec::{OnFailure, Order, Spec};
+use service::spec::{Health, HealthCheck, OnFailure, Order, Spec};
 use service::status::Phase;
 use service::{Desired, State};
 
@@ -200,6 +200,29 @@ fn a_rebalance_separates_peers_one_at_a_time() {
         assert_eq!(world.not_converged(), None);
         for worker in [1, 2, 3].map(WorkerId) {
             assert!(world.view.tasks.of_worker(worker).any(Task::is_available));
+        }
+    }
+}
+
+#[test]
+fn a_rollout_waits_as_long_as_the_health_check_does() {
+    let own_check = |spec: &mut Spec| {
+        spec.health = Some(Health {
+            start_period_ms: 400_000,
+            ..Health::new(HealthCheck::Tcp { port: 80 })
+        });
+    };
+    let image_check = |spec: &mut Spec| {
+        spec.image = Some("db".to_owned());
+        spec.container.image_health.start_period_ms = Some(400_000);
+    };
+    let checks: [fn(&mut Spec); 2] = [own_check, image_check];
+    for check in checks {
+        for (start_ms, expected) in [(390_000, [0, 1]), (600_000, [1, 0])] {
+            let mut world = updated(1, 2, check);
+            world.start_ms = start_ms;
+            world.run(700_000);
+            assert_eq!(running(&world), expected, "starts in {start_ms} ms");
         }
     }
 }

@@ -35,6 +35,8 @@ pub(super) struct SimulatedCluster {
     pub(super) bad: BTreeSet<(ServiceId, u64)>,
     /// Versions whose processes end soon after each start. Their workers restart them a few times.
     pub(super) unstable: BTreeSet<(ServiceId, u64)>,
+    /// The time that a task needs to pass its health check, milliseconds.
+    pub(super) start_ms: u64,
     /// Services whose tasks complete some time after they start.
     pub(super) jobs: BTreeSet<ServiceId>,
     /// Whether tasks crash randomly and plans are applied only in part.
@@ -122,6 +124,7 @@ impl SimulatedCluster {
             machines: BTreeMap::new(),
             bad: BTreeSet::new(),
             unstable: BTreeSet::new(),
+            start_ms: 0,
             jobs: BTreeSet::new(),
             faults: false,
             fetch_ms: 0,
@@ -328,9 +331,12 @@ impl SimulatedCluster {
                     State::Running if job && self.rng.one_in(4) => State::Complete,
                     _ => State::Running,
                 };
-                let fetches = proc.state == State::Preparing;
-                let fetch_ms = if fetches { self.fetch_ms } else { 0 };
-                proc.next_ms = self.now_ms + fetch_ms + self.rng.below(1_500);
+                let busy_ms = match proc.state {
+                    State::Preparing => self.fetch_ms,
+                    State::Starting => self.start_ms,
+                    _ => 0,
+                };
+                proc.next_ms = self.now_ms + busy_ms + self.rng.below(1_500);
                 self.failed += u32::from(proc.state == State::Failed);
             }
         }

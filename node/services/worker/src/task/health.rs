@@ -117,13 +117,10 @@ impl Probe {
 
     /// Whether enough checks have failed.
     fn is_given_up(&self, now_ms: u64, health: &Health) -> bool {
-        let retries = health.retries.max(1);
-        let timeout_ms = health.interval_ms.saturating_mul(u64::from(retries));
-        let timeout_ms = timeout_ms.saturating_add(health.start_period_ms);
         if self.is_healthy {
-            self.failures >= retries
+            self.failures >= health.retries.max(1)
         } else {
-            self.failures > 0 && now_ms.saturating_sub(self.since_ms) >= timeout_ms
+            self.failures > 0 && now_ms.saturating_sub(self.since_ms) >= health.start_timeout_ms()
         }
     }
 
