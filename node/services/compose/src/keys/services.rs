@@ -25,7 +25,7 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("cpu_rt_runtime", "use deploy.resources.limits.cpus"),
     ("cpu_shares", "use deploy.resources"),
     ("cpuset", "tasks cannot be bound to CPUs"),
-    ("credential_spec", "there are no such credentials here"),
+    ("credential_spec", "credential specs are not supported"),
     ("device_cgroup_rules", "name the devices under `devices`"),
     ("domainname", "write the full name in `hostname`"),
     ("external_links", "use the name of the service"),
@@ -56,7 +56,7 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
         "pre_stop",
         "do it in the command when it gets the stop signal",
     ),
-    ("provider", "there are no providers here"),
+    ("provider", "providers are not supported"),
     ("pull_policy", "add `build`, or use `seaworthy image push`"),
     ("runtime", "the worker chooses the runtime"),
     ("use_api_socket", "remove this key"),
@@ -122,6 +122,9 @@ pub(super) fn read(
     for (key, node) in fields.iter().filter(|(key, _)| is_read(key)) {
         reading.key(key, node);
     }
+    if field(node, "stop_signal").is_some_and(is_sigkill) {
+        reading.spec.stop_grace_ms = 0;
+    }
     // `deploy` overrides the keys next to it, so it comes last.
     if let Some(node) = deploy {
         let path = format!("{}.deploy", reading.path);
@@ -150,6 +153,12 @@ pub(super) fn read(
     reading.check_program(name.line, node);
     super::templates::read(name.line, &reading.path, &mut reading.spec, reading.report);
     reading.finish(name.line)
+}
+
+/// A task gets SIGKILL at the end of its grace period, so this signal means that it has none.
+fn is_sigkill(node: &Node) -> bool {
+    let signal = node.text().unwrap_or_default().to_ascii_uppercase();
+    matches!(&*signal, "SIGKILL" | "KILL" | "9")
 }
 
 /// A service that is being converted.
@@ -212,7 +221,7 @@ impl ServiceReader<'_, '_> {
                 match (&report.stack, node.text()) {
                     (_, Some(name)) if name.contains("{{") => {}
                     (Some(_), Some(_)) => self.member.add_alias(&path, node, report),
-                    _ => report.note(key.line, &path, "only the container itself knows this name"),
+                    _ => report.note(key.line, &path, "only the container itself can resolve this name"),
                 }
             }
             "x-registry-secret" => {
@@ -259,6 +268,7 @@ impl ServiceReader<'_, '_> {
                 );
             }
             "restart" => restart(&path, node, spec, report),
+            "stop_signal" if is_sigkill(node) => {} // Read after `stop_grace_period`.
             "stop_signal" => match StopSignal::parse(&report.text(&path, node)) {
                 Ok(signal) => spec.stop_signal = Some(signal),
                 Err(why) => report.unsupported(node.line, &path, &why),

@@ -325,3 +325,9 @@ fn failover_has_a_delay_and_a_lease() {
     assert_eq!(spec.failover.lease_ms, Some(10_000));
     assert!(faults(&file("wait: 1m")).concat().contains("wait"));
 }
+
+#[test]
+fn sigkill_as_the_stop_signal_leaves_no_grace_period() {
+    let file = good("services:\n  a: {image: a, stop_signal: SIGKILL, stop_grace_period: 5s}\n");
+    assert_eq!(file.specs[0].stop_grace_ms, 0);
+}
