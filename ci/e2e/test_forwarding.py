@@ -10,6 +10,7 @@ import os
 import re
 import signal
 import socket
+import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -33,12 +34,12 @@ BR_NETFILTER = "/proc/sys/net/bridge/bridge-nf-call-iptables"
 
 
 class Stack:
-    def __init__(self, machine):
-        self.machine = machine
+    def __init__(self, machine, *others):
+        self.machine, self.machines = machine, [machine, *others]
         self.name = re.search(r"Address: (10\S+)", machine.cli("service exec s-app -- nslookup -type=a db"))[1]
 
     def pid(self, service):
-        for pid in descendants(self.machine.process.pid):
+        for pid in (pid for machine in self.machines for pid in descendants(machine.process.pid)):
             with contextlib.suppress(OSError):
                 if Path(f"/proc/{pid}/cmdline").read_text() == f"httpd\0-f\0-r\0{service}\0":
                     return pid
@@ -132,3 +133,20 @@ def test_a_client_gets_what_a_task_wrote_before_it_exited(new_cluster):
     os.kill(stack.pid("db"), signal.SIGKILL)
     time.sleep(0.5)
     assert len(client.makefile("rb").read()) == len(data)
+
+
+def test_an_abort_crosses_a_tunnel_as_a_reset(cluster):
+    registry.push("library/box:latest", registry.Layer(), StopSignal="SIGKILL")
+    stack_file = STACK
+    for service, machine in ("db", "m2"), ("app", "m1"):
+        placement = f"deploy: {{placement: {{constraints: [node.hostname == {machine}]}}}}"
+        stack_file = stack_file.replace(f" {service}: {{", f" {service}: {{{placement}, ")
+    cluster.apply(stack_file)
+    stack = Stack(*cluster)
+    for aborting in 0, 1:
+        ends = stack.connect()
+        assert not is_forwarded(*ends)
+        ends[aborting].setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        ends[aborting].close()
+        with pytest.raises(ConnectionResetError):
+            ends[1 - aborting].recv(1)

@@ -157,14 +157,14 @@ pub(crate) async fn forward(
         None => connect(&proxy, &shared, target, BTreeSet::new()).await,
         Some(routing) => Box::pin(connect_passing(&proxy, &shared, target.port, routing)).await,
     };
-    let Some((place, server)) = connected else {
+    let Some((place, mut server)) = connected else {
         shared.unserved.fetch_add(1, Ordering::Relaxed);
         return failed();
     };
     let time = ResponseTime::new(clock);
     let ended = tokio::select! {
         biased; // Data before the end of the idle time.
-        ended = exchange(&place, caller, &time, limits.idle_max, &mut client, server, &call) => ended,
+        ended = exchange(&place, caller, &time, limits.idle_max, &mut client, &mut server, &call) => ended,
         () = time.passed(timeouts.response_ms.map(Duration::from_millis)) => {
             call.timed_out();
             failed();
@@ -178,7 +178,11 @@ pub(crate) async fn forward(
         tracing::debug!(task = %place.choice.task, %error, "a forwarded connection has failed");
         if crate::links::is_lost(&error) {
             shared.pool().silent(place.choice.task, clock.now());
-            rt::net::reset(client);
+        }
+        // After an orderly close, either end would take truncated data for all of it.
+        rt::net::reset(client);
+        if place.received.load(Ordering::Relaxed) > 0 {
+            rt::net::reset(server);
         }
     }
 }
@@ -423,7 +427,7 @@ async fn exchange(
     time: &ResponseTime,
     idle_max: Duration,
     client: &mut Stream,
-    server: Stream,
+    server: &mut Stream,
     call: &Measured,
 ) -> io::Result<()> {
     call.sent_to(place.choice.task);

@@ -504,3 +504,24 @@ async fn an_alias_follows_its_routing_check_and_ends_old_connections() {
     assert!(pooled.read_u8().await.is_err());
     assert_eq!(ask(connect(), "x").await, format!("{} x", servers[0]));
 }
+
+#[tokio::test]
+async fn an_abort_reaches_the_other_end_as_a_reset() {
+    for client_aborts in [true, false] {
+        let world = World::new().await;
+        let mut listener = world.env.net.listen("127.0.0.1:0").await.unwrap();
+        world.publish(&[port(&*listener)]);
+        let client = world.connect().await;
+        let (server, _) = listener.accept().await.unwrap();
+        let (mut aborting, mut other) = if client_aborts {
+            (client, server)
+        } else {
+            (server, client)
+        };
+        aborting.write_u8(1).await.unwrap();
+        other.read_u8().await.unwrap();
+        rt::net::reset(aborting);
+        let error = other.read_u8().await.unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
+    }
+}

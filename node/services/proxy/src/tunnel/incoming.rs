@@ -94,21 +94,24 @@ impl Incoming {
         }
     }
 
-    /// If the caller's machine is lost or removed, the container gets a reset, so that a database
-    /// releases that caller's locks.
+    /// If the caller aborts, the container gets a reset, and cannot take a truncated upload for a
+    /// complete one. So it does if the caller's machine is lost or removed, so that a database
+    /// releases that caller's locks. Probes send nothing, and end with an orderly close.
     async fn forward(&mut self, mut container: Stream) -> io::Result<()> {
         self.tunnel.set_framed(self.is_reusable);
         let (from_caller, to_caller) = tokio::io::split(&mut self.tunnel);
         let (from_container, to_container) = tokio::io::split(&mut container);
-        let moved = AtomicU64::new(0);
-        let requests = copy(from_caller, to_container, &moved, || {});
-        let responses = copy(from_container, to_caller, &moved, || {});
+        let (received, sent) = (AtomicU64::new(0), AtomicU64::new(0));
+        let requests = copy(from_caller, to_container, &received, || {});
+        let responses = copy(from_container, to_caller, &sent, || {});
         let copied: io::Result<()> = tokio::select! {
             biased; // Nothing passes after a revocation.
             () = &mut self.revoked => Err(LOST.into()),
             copied = try_join(requests, responses) => copied.map(drop),
         };
-        if copied.as_ref().is_err_and(|error| is_lost(error)) {
+        if let Err(error) = &copied
+            && (is_lost(error) || received.into_inner() > 0)
+        {
             rt::net::reset(container);
         }
         copied
