@@ -2,7 +2,7 @@
 
 use crate::addresses::client_of;
 use crate::balancer::Origin;
-use http::header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE};
+use http::header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, COOKIE, HOST, SET_COOKIE, TRANSFER_ENCODING, UPGRADE, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
@@ -104,20 +104,14 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) -> bool {
 pub(crate) fn may_share(head: &Parts) -> bool {
     head.method == Method::GET
         && !head.headers.contains_key(UPGRADE)
-        && !authenticates_connection(&head.headers, AUTHORIZATION)
+        && !is_personal(&head.headers)
 }
 
-/// Whether credentials or challenges have a scheme that applies to all later requests, too.
-pub(crate) fn authenticates_connection(headers: &HeaderMap, name: HeaderName) -> bool {
-    let lists = headers.get_all(name).into_iter();
-    let mut elements = lists.flat_map(|list| list.as_bytes().split(|byte| *byte == b','));
-    elements.any(|element| {
-        let start = element.trim_ascii_start().get(..4).unwrap_or_default();
-        // Negotiate, Nego2, NTLM and Kerberos.
-        ["nego", "ntlm", "kerb"]
-            .iter()
-            .any(|scheme| start.eq_ignore_ascii_case(scheme.as_bytes()))
-    })
+/// Whether a request or a response belongs to a user's login or session.
+pub(crate) fn is_personal(headers: &HeaderMap) -> bool {
+    [AUTHORIZATION, COOKIE, SET_COOKIE, WWW_AUTHENTICATE]
+        .iter()
+        .any(|name| headers.contains_key(name))
 }
 
 /// Says who sent a request, and how. What the client claims about that is removed.

@@ -24,7 +24,7 @@ use ::tls::first_bytes::FirstBytes;
 use base::sync::lock;
 use base::types::{ServiceId, TaskId};
 use bytes::Bytes;
-use http::header::{CONNECTION, WWW_AUTHENTICATE};
+use http::header::CONNECTION;
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderValue, Request, Response, StatusCode, Version};
@@ -431,7 +431,7 @@ impl Client {
             } else {
                 None
             };
-            let is_shared = idle.is_some();
+            let (is_shared, is_new) = (idle.is_some(), own.is_none() && idle.is_none());
             let mut upstream = match own.or(idle) {
                 Some(upstream) => upstream,
                 // Boxed, because this future is moved for each request.
@@ -453,6 +453,8 @@ impl Client {
                     continue;
                 }
                 () = time.passed(Some(response_max)) => None,
+                never = self.proxy.idle_upstreams.unblock(&self.proxy, &upstream.place),
+                    if is_new && upstream.place.choice.is_local => match never {},
                 // The client may be the silent one, so the task is not blamed.
                 () = stalled(&upstream.place, &time, pause_max), if !is_whole => return Err(BAD_BODY),
             };
@@ -468,11 +470,8 @@ impl Client {
                     continue;
                 }
                 Some(Ok(response)) => {
-                    upstream.is_private |= !may_share
-                        || http_headers::authenticates_connection(
-                            response.headers(),
-                            WWW_AUTHENTICATE,
-                        );
+                    upstream.is_private |=
+                        !may_share || http_headers::is_personal(response.headers());
                     let status = response.status();
                     call.measured.responded(status.is_server_error());
                     place.record(call.caller, time.sample(status.is_server_error()));

@@ -227,3 +227,22 @@ async fn each_request_of_a_container_is_a_call_of_its_service() {
     }
     assert_eq!(world.callers(), [(Some(8), 3, 1)]);
 }
+
+/// Sends a request from a new client, which leaves when it has the response.
+async fn ask_once(world: &World, line: &str, headers: &str) {
+    let mut client = world.connect().await;
+    let rest = format!("{headers}connection: close\r\n\r\n");
+    assert_eq!(&ask(&mut client, line, &rest).await[9..12], "200");
+    client.read_to_end(&mut Vec::new()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_connection_that_has_carried_a_session_is_not_shared() {
+    for header in ["cookie: a=b\r\n", "authorization: Bearer a\r\n"] {
+        let world = world().await;
+        world.publish(&[task(&world, false).await]);
+        ask_once(&world, "GET /api", header).await;
+        ask_once(&world, "GET /api", "").await;
+        assert_eq!(world.proxy.counts()[0].tasks[0].connections, 2);
+    }
+}
