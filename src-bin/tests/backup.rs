@@ -136,7 +136,7 @@ fn cluster_is_restored_after_the_loss_of_all_machines() {
     let restore = [&restore[..], &from].concat();
     let (code, message) = refused(&[], &restore);
     assert!(
-        code == 2 && message.contains("only the recovery key opens"),
+        code == 2 && message.contains("only the recovery key can decrypt"),
         "{message}"
     );
     let wrong = home.path().join("wrong");

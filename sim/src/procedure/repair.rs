@@ -119,7 +119,7 @@ async fn faults_without_repair(run: &Run, spare: &str) -> Result<String, Failure
         run.step("The link between the leader and a voter is cut for a long time.");
         network.partition(&[&[&leader], &[&follower]]);
         run.pause(LONG_MS).await;
-        let broken = format!("{leader} does not reach {follower}");
+        let broken = format!("{leader} cannot reach {follower}");
         run.expect_refusal("cluster partitions", &broken).await?;
         run.recorder.sometimes("only the leader's link was cut");
     } else {
@@ -129,7 +129,7 @@ async fn faults_without_repair(run: &Run, spare: &str) -> Result<String, Failure
         let majority: Vec<&str> = majority.iter().map(String::as_str).collect();
         network.partition(&[&[&leader, spare], &majority]);
         run.pause(1_000..2_000).await;
-        run.expect_refusal("cluster partitions", "the network is split")
+        run.expect_refusal("cluster partitions", "the network is partitioned")
             .await?;
         run.recorder.sometimes("the leader was in a minority");
     }

@@ -270,7 +270,7 @@ impl<'a> Restore<'a> {
         }
         storage.repair();
         match first {
-            Ok(printed) if !printed.text.contains("topics end before") => Ok(printed),
+            Ok(printed) if !printed.text.contains("up to a gap in") => Ok(printed),
             _ => {
                 source
                     .recorder

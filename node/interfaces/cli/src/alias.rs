@@ -56,7 +56,7 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
     ),
     (
         &["node", "restart"],
-        "seaworthy cluster restart NAME; a worker keeps its tasks meanwhile",
+        "seaworthy cluster restart NAME; a worker's tasks keep running",
     ),
     (
         &["node", "replace"],
@@ -64,11 +64,13 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
     ),
     (
         &["node", "fence"],
-        "nothing has to be fenced: a manager without a majority accepts no writes, and a volume never gets a writer on a second worker",
+        "no fencing is needed: a manager without quorum accepts no writes, and a volume never \
+         gets a writer on a second worker",
     ),
     (
         &["node", "rejoin"],
-        "a manager rejoins by itself and repairs its log; with an empty data directory it copies the state",
+        "a manager rejoins automatically and repairs its log; with an empty data directory it \
+         copies the state",
     ),
     (&["node", "is-healthy"], "seaworthy cluster health"),
     (
@@ -77,7 +79,7 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
     ),
     (
         &["partition"],
-        "`seaworthy cluster partitions` shows the sides; only the side with a majority accepts writes",
+        "`seaworthy cluster partitions` shows the sides; only the side with quorum accepts writes",
     ),
     (
         &["stack", "deploy"],
@@ -106,11 +108,13 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
     ),
     (
         &["alerts"],
-        "the package has alert rules for Prometheus (alerts.yaml); `seaworthy cluster health` shows present problems",
+        "the package has alert rules for Prometheus (alerts.yaml); `seaworthy cluster health` \
+         shows current problems",
     ),
     (
         &["capacity"],
-        "`seaworthy cluster health` estimates when disks will be full, `seaworthy node ls` shows used processors and memory",
+        "`seaworthy cluster health` estimates when disks will be full, `seaworthy node ls` \
+         shows reserved CPU and memory",
     ),
     (&["resource", "status"], "seaworthy node ls"),
     (
@@ -147,7 +151,8 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
     ),
     (
         &["load-shed"],
-        "a service refuses less important calls first: seaworthy service update NAME --connections-max 100 --shed-threshold 80",
+        "a service sheds low-priority requests first: seaworthy service update NAME \
+         --connections-max 100 --shed-threshold 80",
     ),
     (
         &["traffic"],
@@ -194,12 +199,12 @@ const FLAG_ANSWERS: &[(&[&str], &str, &str)] = &[
     (
         &["apply"],
         "-d",
-        "leave it out: services always run in the background",
+        "omit it: services always run in the background",
     ),
     (
         &["apply"],
         "--detach",
-        "leave it out: services always run in the background",
+        "omit it: services always run in the background",
     ),
     (&[], "--manager", "--endpoints http://HOST:PORT"),
     (&[], "--format", "--output json, and jq to select fields"),
@@ -216,7 +221,8 @@ const FLAG_ANSWERS: &[(&[&str], &str, &str)] = &[
     (
         &["cluster", "recover"],
         "--force",
-        "stop all managers, then: seaworthy cluster recover DIR --config new.toml; it says what may be lost before it needs --yes",
+        "stop all managers, then: seaworthy cluster recover DIR --config new.toml; without \
+         --yes it only shows what may be lost",
     ),
     (
         &["cluster", "info"],
@@ -231,7 +237,7 @@ const FLAG_ANSWERS: &[(&[&str], &str, &str)] = &[
     (
         &["cluster", "health"],
         "--strict",
-        "`seaworthy cluster health` has the exit code 7 if any manager is not healthy",
+        "`seaworthy cluster health` exits with code 7 if any manager is not healthy",
     ),
     (
         &["cluster", "read-only"],
@@ -246,13 +252,13 @@ const FLAG_ANSWERS: &[(&[&str], &str, &str)] = &[
     (
         &["node"],
         "--unhealthy",
-        "`seaworthy cluster health` names the nodes that have a problem",
+        "`seaworthy cluster health` lists unhealthy nodes",
     ),
     (&["node", "drain"], "--node", "seaworthy node drain NAME"),
     (
         &["backup"],
         "--type",
-        "every backup is a full one: leave the flag out",
+        "every backup is a full backup: omit the flag",
     ),
     (
         &["backup"],

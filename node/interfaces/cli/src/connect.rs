@@ -44,7 +44,7 @@ fn open(
     let authority = match cluster.authority.as_deref() {
         None => None,
         Some(text) => Some(text.parse::<Fingerprint>().map_err(|()| {
-            let message = format!("\"{text}\" is not the fingerprint of an authority");
+            let message = format!("\"{text}\" is not a valid CA fingerprint");
             Error::usage(message, "copy it from `seaworthy cluster auth`")
         })?),
     };
@@ -82,7 +82,7 @@ fn open(
 fn read_certificate(path: &str, context: &Context) -> Result<Credentials, Error> {
     let hint = "get one with an API key: seaworthy api-key certificate FILE";
     let file = context.read_if_exists(path)?.map(Zeroizing::new);
-    let file = file.ok_or_else(|| Error::local(format!("there is no certificate {path}"), hint))?;
+    let file = file.ok_or_else(|| Error::local(format!("certificate {path} not found"), hint))?;
     Credentials::from_pem(&file)
         .map_err(|error| Error::local(format!("cannot use {path}: {error}"), hint))
 }

@@ -191,7 +191,7 @@ impl Context {
             raw_terminal: || Err(io::ErrorKind::Unsupported.into()),
             registries: None,
             builder: |_| Box::pin(async { Err(no_host()) }),
-            storage: Box::new(|_, _, _| Err("this program has no storage for backups".to_owned())),
+            storage: Box::new(|_, _, _| Err("backup storage is not available in this build".to_owned())),
             host: Box::new(|_| Box::pin(async { Err(no_host()) })),
         }
     }
@@ -388,6 +388,6 @@ pub(crate) fn unreadable_input(error: io::Error) -> Error {
 pub(crate) fn no_host() -> Error {
     Error::local(
         "this command is not available here",
-        "run it with the program `seaworthy`",
+        "run it with the `seaworthy` binary",
     )
 }

@@ -433,7 +433,7 @@ async fn health_lists_unhealthy_members_and_exits_7() {
     for line in [
         "raft     quorum OK (2/2), leader n1\n",
         "disks    90% used, 1.0 MiB free, fullest: n2\n",
-        "workers  unknown: your API key lacks the right `read`\n",
+        "workers  unknown: your API key does not have the `read` permission\n",
         "manager n1: disk nearly full\nmanager n2: disk nearly full\n    free space",
         "\n2 managers need attention, 1 cluster has only two voters\n",
     ] {

@@ -290,7 +290,7 @@ impl Contexts {
 
     fn find(&self, name: &str) -> Result<&Cluster, Error> {
         self.clusters.get(name).ok_or_else(|| {
-            let message = format!("there is no context {name}");
+            let message = format!("context {name} not found");
             Error::usage(message, "list them with `seaworthy context ls`")
         })
     }
@@ -359,7 +359,7 @@ fn load(context: &Context) -> Result<Contexts, Error> {
 
 async fn save(contexts: &Contexts, context: &Context) -> Result<(), Error> {
     let path = path(context);
-    let path = path.ok_or_else(|| Error::local("there is no home directory", "set HOME"))?;
+    let path = path.ok_or_else(|| Error::local("cannot find the home directory", "set HOME"))?;
     let text = toml::to_string(contexts)
         .map_err(|error| Error::local(format!("cannot write {path}: {error}"), ""))?;
     context.save_private(path, text).await

@@ -82,7 +82,7 @@ pub(crate) async fn run(
             let mut text = created(&made);
             if !overlap.is_zero() {
                 text += &format!(
-                    "\nThe old value works until {}. If somebody else has it, end it now:\n  \
+                    "\nThe old value works until {}. If it has leaked, revoke it now:\n  \
                      seaworthy api-key rotate {} --overlap 0s\n",
                     table::time(end_ms),
                     made.id
@@ -102,7 +102,7 @@ pub(crate) async fn run(
 
 fn created(made: &ApiKeyCreated) -> String {
     let mut text = format!(
-        "API key {} of {} is not shown again. To use it:\n  export SEAWORTHY_API_KEY={}\n",
+        "API key {} of {} will not be shown again. To use it:\n  export SEAWORTHY_API_KEY={}\n",
         made.id, made.user, made.key
     );
     if let Some(authority) = &made.authority {
@@ -137,7 +137,7 @@ async fn certificate(
         .map_err(|error| Error::local(format!("cannot use the response: {error}"), ""))?;
     let absolute = std::path::absolute(&path).map_or(path, |path| path.display().to_string());
     let text = format!(
-        "The certificate has the rights of API key {} of {} until {}. To use it:\n  \
+        "The certificate has the permissions of API key {} of {} until {}. To use it:\n  \
          unset SEAWORTHY_API_KEY\n  export SEAWORTHY_CERTIFICATE={absolute}\n",
         issued.key_id,
         issued.user,
@@ -154,14 +154,15 @@ fn admin(data_dir: &Path, ttl: Duration, context: &Context) -> Result<CommandOut
         let message = "an admin key is valid for at most 24h";
         return Err(Error::usage(
             message,
-            "make a key that lasts with `api-key create --all`",
+            "create a long-lived key with `api-key create --all`",
         ));
     }
     let path = data_dir.join(credentials_file::NAME).display().to_string();
     let file = context.read_if_exists(&path)?.map(Zeroizing::new);
     let file = file.ok_or_else(|| {
-        let hint = "use the data directory of a manager; it gets the file a few seconds after the cluster was created, or after `cluster auth warn`";
-        Error::local(format!("there is no file {path}"), hint)
+        let hint = "use the data directory of a manager; the file is written a few seconds after the \
+         cluster is created, or after `cluster auth warn`";
+        Error::local(format!("{path} does not exist"), hint)
     })?;
     let credentials = Credentials::from_pem(&file)
         .map_err(|error| Error::local(format!("cannot use {path}: {error}"), ""))?;
@@ -186,7 +187,7 @@ fn admin(data_dir: &Path, ttl: Duration, context: &Context) -> Result<CommandOut
     let key = admin_key::create(&credentials, end_ms);
     let authority = credentials.trust().root.fingerprint().to_string();
     let text = format!(
-        "This key has all rights until {}. To use it:\n  export SEAWORTHY_API_KEY={}\n  \
+        "This admin API key is valid until {}. To use it:\n  export SEAWORTHY_API_KEY={}\n  \
          export SEAWORTHY_AUTHORITY={authority}\n",
         table::time(end_ms),
         *key
@@ -216,7 +217,7 @@ async fn list(remote: &Remote, context: &Context) -> Result<CommandOutput, Error
             key.grants.join(", "),
         ]
     });
-    let text = table::table(&["id", "user", "state", "expires", "rights"], rows);
+    let text = table::table(&["id", "user", "state", "expires", "permissions"], rows);
     Ok(CommandOutput::new(json, text))
 }
 
@@ -230,7 +231,7 @@ pub(crate) async fn auth(mode: Option<AuthMode>, remote: &Remote) -> Result<Comm
         let waits_for = match answer.rotation_waits_for.as_slice() {
             [] => String::new(),
             nodes => format!(
-                "\nThe previous authority is accepted until these nodes have new certificates: {}\n",
+                "\nThe previous CA is accepted until these nodes have new certificates: {}\n",
                 nodes.join(", ")
             ),
         };
@@ -254,7 +255,7 @@ pub(crate) async fn authority(remote: &Remote) -> Result<CommandOutput, Error> {
     let text = answer.certificate.ok_or_else(|| {
         Error::local(
             "the cluster has no certificate authority",
-            "it gets one after `seaworthy cluster auth warn`",
+            "create one with `seaworthy cluster auth warn`",
         )
     })?;
     Ok(CommandOutput::new(json, text))
@@ -273,13 +274,13 @@ pub(crate) async fn read_only(
             (Some(since), None) => format!("on since {}\n", table::time(since)),
             (Some(since), Some(until)) => {
                 let (since, until) = (table::time(since), table::time(until));
-                format!("on since {since}, ends {until}\n")
+                format!("on since {since}, until {until}\n")
             }
         };
         return Ok(CommandOutput::new(json, text));
     };
     if ttl.is_some() && !read_only {
-        let hint = "write `cluster read-only on --for 10m`";
+        let hint = "use `cluster read-only on --for 10m`";
         return Err(Error::usage("--for needs the mode `on`", hint));
     }
     let request = ReadOnlyRequest {
@@ -290,7 +291,7 @@ pub(crate) async fn read_only(
         .send(Call::<SetReadOnly>::new().body(&request))
         .await?;
     let text = if read_only {
-        "the cluster is read-only; to end it: seaworthy cluster read-only off\n"
+        "the cluster is read-only; to allow writes again: seaworthy cluster read-only off\n"
     } else {
         "the cluster accepts writes again\n"
     };
@@ -302,21 +303,22 @@ pub(crate) async fn rotate_keys(finish: bool, remote: &Remote) -> Result<Command
     let call = Call::<RotateKeys>::new().body(&KeysRequest { finish });
     let json = remote.send(call).await?;
     let text = if finish {
-        "certificates of the previous authority are refused\n".to_owned()
+        "certificates of the previous CA are now rejected\n".to_owned()
     } else {
         let (answer, _) = remote.call(Call::<ShowAuth>::new()).await?;
         let (cluster, _) = remote.call(Call::<ShowCluster>::new()).await?;
         match answer.authority {
             None => "key replaced\n".to_owned(),
             Some(authority) if cluster.feature_level < base::feature_level::V0_2 => format!(
-                "keys replaced, but the old authority and its join tokens stay valid at feature level 1\n\
+                "keys replaced, but the old CA and its join tokens stay valid at feature level 1\n\
                  1. update all clients and contexts: export SEAWORTHY_AUTHORITY={authority}\n\
                  2. with another site, run `seaworthy site pair` again\n\
                  3. run `seaworthy cluster rotate-keys --finish`\n"
             ),
             Some(authority) => format!(
-                "keys replaced; existing join tokens end when all nodes have new certificates\n\
-                 Use the new authority from now on:\n  export SEAWORTHY_AUTHORITY={authority}\n"
+                "keys replaced; existing join tokens expire when all nodes have new \
+                 certificates\nUse the new CA from now on:\n  export \
+                 SEAWORTHY_AUTHORITY={authority}\n"
             ),
         }
     };
@@ -332,14 +334,14 @@ async fn existing_access(remote: &Remote) -> Result<String, Error> {
     let keys: Vec<String> = valid
         .map(|key| format!("{} ({})", key.id, key.user))
         .collect();
-    let mut text = "\nThese give access from now on. Remove what you do not know:\n".to_owned();
+    let mut text = "\nThese credentials still grant access. Revoke any that you do not recognize:\n".to_owned();
     text += &format!("  API keys: {}\n", keys.join(", "));
     if !tokens.tokens.is_empty() {
         let count = tokens.tokens.len();
         text += &format!("  join tokens: {count}, see `seaworthy cluster token ls`\n");
     }
     if let Some(key) = backup.recovery_key {
-        text += &format!("  recovery key of backups: {key}\n");
+        text += &format!("  backup recovery key: {key}\n");
     }
     Ok(text)
 }

@@ -30,7 +30,7 @@ pub(crate) async fn run(
                 let json = remote
                     .send(Call::<RevokeToken>::new().with(&TOKEN, id))
                     .await?;
-                let text = format!("token {id} revoked; nodes that joined with it stay\n");
+                let text = format!("token {id} revoked; nodes that joined with it are not affected\n");
                 context.print(output, &CommandOutput::new(json, text))?;
             }
             return Ok(Exit::Ok);
@@ -63,7 +63,8 @@ async fn create(
         TokenRole::Manager => manager_start_command(&made.token, remote).await,
     };
     let advice = format!(
-        "\ntoken {} is valid until {} and is not shown again. To start a {} with it:\n  {how}\n",
+        "\ntoken {} is valid until {} and will not be shown again. To start a {} with it:\n  \
+         {how}\n",
         made.id,
         table::time(made.expires_ms),
         role,

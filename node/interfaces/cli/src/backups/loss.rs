@@ -50,13 +50,13 @@ impl Loss {
     pub fn describe(&self) -> String {
         let entries = match (self.is_exact, self.entries) {
             (true, count) => format!("{count} entries"),
-            (false, 0) => "an unknown number of entries (the cluster does not respond)".to_owned(),
-            (false, count) => format!("at least {count} entries (the cluster does not respond)"),
+            (false, 0) => "an unknown number of entries (the cluster is unreachable)".to_owned(),
+            (false, count) => format!("at least {count} entries (the cluster is unreachable)"),
         };
         let (age_s, since) = (self.age_ms.div_ceil(1000), table::time(self.since_ms));
         let mut text = format!("up to {age_s} s (since {since}), {entries}");
         if let Some(age_ms) = self.records_age_ms {
-            text += &format!("; records of topics: up to {} s", age_ms.div_ceil(1000));
+            text += &format!("; topic records: up to {} s", age_ms.div_ceil(1000));
         }
         text
     }

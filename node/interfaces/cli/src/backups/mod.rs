@@ -37,8 +37,8 @@ const STORAGE_VARIABLE: &str = "SEAWORTHY_BACKUP_STORAGE";
 const KEY_VARIABLE: &str = "SEAWORTHY_RECOVERY_KEY";
 /// Follows a new recovery key on stderr, so that a file gets only the key.
 const KEY_NOTE: &str = "\
-This is the recovery key. It is not shown again, and the cluster does not have it.
-Keep it outside the cluster: after a total loss it opens the secrets in backups made from now on.
+This is the recovery key. It will not be shown again, and the cluster does not store it.
+Keep it outside the cluster: after a total loss, it decrypts the secrets in all later backups.
 ";
 
 pub async fn run(
@@ -336,9 +336,10 @@ fn recovery_key(source: &KeySource, context: &Context) -> Result<Option<Recovery
         (None, Some(text)) => text.clone(),
         (None, None) => {
             let hint = format!(
-                "use --recovery-key-file FILE or set {KEY_VARIABLE}; without the key, --without-secrets gives up their values"
+                "use --recovery-key-file FILE or set {KEY_VARIABLE}; without the key, \
+                 --without-secrets discards their values"
             );
-            let message = "the backup contains secrets, which only the recovery key opens";
+            let message = "the backup contains secrets, which only the recovery key can decrypt";
             return Err(Error::usage(message, hint));
         }
     };

@@ -151,7 +151,7 @@ pub(crate) fn listing(
     let mut text = table::table(&heading, listed.iter().map(row));
     for backup in listed {
         for (what, _) in backup.manifest.iter().flat_map(Manifest::failures) {
-            text += &format!("{} lacks the {what}\n", backup.object.name);
+            text += &format!("{} is missing the {what}\n", backup.object.name);
         }
     }
     // The last archived entry after the newest backup of each cluster.
@@ -210,8 +210,8 @@ fn transactions_warning(manifest: &Manifest) -> String {
         return String::new();
     }
     format!(
-        "WARNING: transactions that wrote to {} during the backup may be in it only in part; \
-         to avoid that, stop their producers and create another one\n",
+        "WARNING: transactions that wrote to {} during the backup may be incomplete in it; to \
+         avoid that, stop their producers and create another backup\n",
         Vec::from_iter(names).join(", ")
     )
 }
@@ -328,7 +328,7 @@ pub(crate) fn restored_topic(topic: &str, restored: &RestoredTopic) -> CommandOu
         listed.push(json!({ "partition": number, "start_offset": start, "end_offset": end }));
     }
     let text = format!(
-        "{}topic {topic} is restored as of {}; new records get the offsets from the end on\n",
+        "{}topic {topic} is restored as of {}; new records continue from its end offsets\n",
         table::table(&["partition", "start", "end"], rows.into_iter()),
         table::time(*time_ms)
     );

@@ -68,7 +68,7 @@ pub(super) async fn run(
             let json = remote.send(Call::<RemoveBackupSchedule>::new()).await?;
             Ok(CommandOutput::new(
                 json,
-                "the cluster has no backup schedule now\n".to_owned(),
+                "backup schedule removed\n".to_owned(),
             ))
         }
     }
@@ -88,7 +88,7 @@ async fn run_now(remote: &Remote, context: &Context) -> Result<CommandOutput, Er
         remote.clock.sleep(POLL_INTERVAL).await;
         let status = status(remote).await?;
         if status.schedule.is_none() {
-            return Err(Error::local("the schedule was removed meanwhile", ""));
+            return Err(Error::local("the schedule was removed while waiting", ""));
         }
         if status.ended_run > requested.index {
             let text = describe(&status, remote).await?;

@@ -84,7 +84,7 @@ pub(crate) async fn run(
     };
     context.host(written).await?;
     let mut text = format!(
-        "{count} files about {} managers written to {dir}\n",
+        "{count} files from {} managers written to {dir}\n",
         managers.len()
     );
     if !failed.is_empty() {

@@ -126,7 +126,8 @@ async fn add_gaps(
             service.gaps.push(gap.to_owned());
         }
         if auth == access::AuthMode::Off && !service.is_process {
-            let gap = "Without authentication, the cluster lacks the relays that are rehearsed.";
+            let gap = "Without authentication, the cluster does not have the relays that the rehearsal \
+             assumes.";
             service.gaps.push(gap.to_owned());
         }
     }
@@ -189,7 +190,7 @@ fn add_machines(
 
     let learners = nodes.iter().filter(|node| node.status.ends_with("learner"));
     let learners = Vec::from_iter(learners.map(|node| node.name.clone()));
-    blueprint.note_names("Managers that do not vote are left out", &learners);
+    blueprint.note_names("Non-voting managers are omitted", &learners);
     let shared = machines.iter().filter(|(_, host)| {
         host.is_some() && machines.iter().filter(|(_, other)| other == host).count() > 1
     });
@@ -254,7 +255,8 @@ async fn add_topics(
             topic.placement.clear();
             let name = &topic.name;
             blueprint.notes.push(format!(
-                "Topic {name} is placed anew: replicas were moving, or not on voters."
+                "Topic {name} gets a new placement: its replicas were moving, or were not on \
+                 voters."
             ));
         }
         blueprint.topics.push(topic);

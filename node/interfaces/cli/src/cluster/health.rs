@@ -198,7 +198,7 @@ async fn read_fleet(remote: &Remote, cluster: &Value) -> Result<Fleet, String> {
     );
     let text = |error: Error| match error {
         Error::Remote(error) if error.code == Code::Forbidden => {
-            "your API key lacks the right `read`".to_owned()
+            "your API key does not have the `read` permission".to_owned()
         }
         other => other.to_string(),
     };
@@ -282,7 +282,7 @@ fn report(
             text += &format!("    {}\n", alike[0].next);
         }
         if kind.len() > listed.len() {
-            text += "and more of this kind\n";
+            text += "and more of the same kind\n";
         }
     }
     if let Some(refusal) = &refusal {
@@ -325,7 +325,7 @@ fn quorum(checked: &[MemberHealth], leader: Option<&str>) -> String {
     let (alive, all) = (alive.count(), voters.len());
     let word = match (alive * 2 > all, leader) {
         (true, Some(_)) => "quorum OK",
-        (true, None) => "a majority responds",
+        (true, None) => "quorum is available",
         (false, _) => "no quorum",
     };
     let leader = leader.map_or("no leader".to_owned(), |name| format!("leader {name}"));
@@ -368,7 +368,7 @@ fn count_topics(topics: &[TopicInfo]) -> String {
         .filter(|topic| topic.without_leader + topic.full > 0);
     match lost.count() {
         0 => topics.len().to_string(),
-        lost => format!("{}, {lost} not completely available", topics.len()),
+        lost => format!("{}, {lost} not fully available", topics.len()),
     }
 }
 
@@ -376,7 +376,7 @@ fn count_services(services: &[ServiceInfo]) -> String {
     let lacking = services.iter().filter(|service| misses_tasks(service));
     match lacking.count() {
         _ if services.is_empty() => "none".to_owned(),
-        0 => format!("{}, all tasks run", services.len()),
+        0 => format!("{}, all tasks running", services.len()),
         lacking => format!("{}, {lacking} with missing tasks", services.len()),
     }
 }

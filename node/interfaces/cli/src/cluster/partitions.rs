@@ -175,7 +175,7 @@ impl Network {
                 if let Some(error) = error
                     && (is_one_way || group_of(from.id) == group_of(to.id))
                 {
-                    found.push(format!("{} does not reach {}: {error}", from.name, to.name));
+                    found.push(format!("{} cannot reach {}: {error}", from.name, to.name));
                 }
             }
         }
@@ -215,19 +215,21 @@ impl Network {
         for member in self.members.iter().filter(is_unasked) {
             let (name, http) = (&member.name, &member.http);
             problems.push(if unknown.iter().any(|other| other.id == member.id) {
-                format!("nobody reaches {name}: it is down, or on another side")
+                format!("no manager can reach {name}: it is down, or on another side of a partition")
             } else {
-                format!("{name} cannot be asked at {http}, but other managers reach it")
+                format!("{name} is unreachable at {http}, but other managers can reach it")
             });
         }
         let has_majority = sides.iter().any(|side| side.has_majority);
         if has_majority && sides.len() > 1 {
-            problems.push("the network is split, and only the side with the majority accepts writes: repair the network; the others then catch up by themselves".to_owned());
+            problems.push("the network is partitioned, and only the side with quorum accepts writes: repair \
+             the network, and the other managers catch up automatically".to_owned());
         } else if !has_majority && self.is_majority(count_voters(unknown.iter().copied())) {
-            problems.push("the managers that nobody reaches are a majority, and may accept writes: run this command on their side, too".to_owned());
+            problems.push("the unreachable managers could form a quorum, and may accept writes: run this \
+             command on their side, too".to_owned());
         } else if !has_majority {
             problems.push(
-                "no side that is known has a majority: start managers, or repair the network"
+                "no known side has quorum: start managers, or repair the network"
                     .to_owned(),
             );
         }
@@ -257,13 +259,13 @@ impl Network {
                 listed(&side.workers),
             ]
         });
-        let heading = ["side", "voters", "majority", "leader", "workers"];
+        let heading = ["side", "voters", "quorum", "leader", "workers"];
         let mut text = format!("{}\n{}\n", self.matrix(), table::table(&heading, rows));
         if !silent.is_empty() {
             text += &format!("workers on no known side: {}\n", listed(&silent));
         }
         text += &if problems.is_empty() {
-            "all managers reach each other\n".to_owned()
+            "all managers can reach each other\n".to_owned()
         } else {
             problems.join("\n") + "\n"
         };
@@ -294,7 +296,8 @@ fn leader_problems(sides: &[Side]) -> Vec<String> {
             )
         } else {
             format!(
-                "{name} still leads the old term {term}: it can commit nothing, and steps down by itself"
+                "{name} still leads the old term {term}: it cannot commit, and will step down \
+                 automatically"
             )
         }
     };
@@ -395,7 +398,7 @@ mod tests {
         let partial = report(3, &[(1, 4, &[2]), (2, 0, &[1, 3]), (3, 0, &[1, 2])]);
         assert_eq!(
             partial.json["problems"],
-            json!(["n1 does not reach n3: late"])
+            json!(["n1 cannot reach n3: late"])
         );
         assert_eq!(partial.exit, Exit::CheckFailed);
         // One side, but nobody reaches three of the others.

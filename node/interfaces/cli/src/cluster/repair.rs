@@ -75,13 +75,13 @@ async fn settings(verb: Repair, remote: &Remote) -> Result<Option<RepairSettings
 /// The name of a spare, and why it cannot be used.
 fn spare(id: NodeId, members: &[Value]) -> String {
     let Some(member) = members.iter().find(|member| member["id"] == id.0) else {
-        return format!("{id} (no member any more)");
+        return format!("{id} (no longer a member)");
     };
     let name = table::field(member, "name");
     if member["role"] != "learner" {
-        format!("{name} (a voter now)")
+        format!("{name} (now a voter)")
     } else if member["active"] == false {
-        format!("{name} (does not respond)")
+        format!("{name} (unreachable)")
     } else {
         name
     }

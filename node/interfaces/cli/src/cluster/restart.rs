@@ -33,7 +33,9 @@ pub(crate) async fn upgrade(
         format!("the cluster already has feature level {level}\n")
     } else if command.dry_run {
         format!(
-            "all nodes read feature level {level}; the cluster has level {before}\nAfter `seaworthy cluster upgrade`, no node can go back to a version that does not read it.\n"
+            "all nodes support feature level {level}; the cluster has level {before}\nAfter \
+             `seaworthy cluster upgrade`, no node can be downgraded to a version that does \
+             not support it.\n"
         )
     } else {
         format!("feature level raised from {before} to {level}\n")
@@ -84,7 +86,7 @@ async fn restart_nodes(
     };
     if let Some(skipped) = skipped {
         if !skipped.is_empty() {
-            text += &format!("skipped, because not ready: {}\n", skipped.join(", "));
+            text += &format!("skipped (not ready): {}\n", skipped.join(", "));
         }
         json["skipped"] = json!(skipped);
     }
@@ -95,7 +97,7 @@ async fn check(managers: &[String], remote: &Remote) -> Result<CommandOutput, Er
     let why = restart::managers::check(managers, remote).await?;
     let json = json!({ "spare": why.is_empty(), "reasons": why });
     let text = if why.is_empty() {
-        "the cluster keeps its majority without this manager\n".to_owned()
+        "the cluster keeps quorum without this manager\n".to_owned()
     } else {
         format!("do not stop this manager now: {}\n", why.join("; "))
     };

@@ -32,7 +32,7 @@ pub(crate) async fn run(options: &Verify, remote: &Remote) -> Result<CommandOutp
         rows.push(("offsets read", offsets.to_string()));
     }
     let end = if problems.is_empty() {
-        "all copies are equal".to_owned()
+        "all replicas match".to_owned()
     } else {
         problems.join("\n")
     };

@@ -194,7 +194,7 @@ fn notes(notes: &[String], accept: &[String], is_found: impl Fn(&String) -> bool
     let unused = accept
         .iter()
         .filter(|name| !is_found(name))
-        .map(|name| format!("--accept {name} matches nothing in this answer."));
+        .map(|name| format!("--accept {name} matches nothing in this report."));
     let text = String::from_iter(
         notes
             .iter()

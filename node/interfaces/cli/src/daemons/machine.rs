@@ -96,7 +96,7 @@ pub async fn invite(
     })?;
     let (auth, _) = remote.call(Call::<ShowAuth>::new()).await?;
     auth.authority.ok_or_else(|| {
-        let hint = "it gets one after `seaworthy cluster auth warn`";
+        let hint = "create one with `seaworthy cluster auth warn`";
         Error::local("the cluster has no certificate authority", hint)
     })?;
     let ttl_ms = Some(to_millis(ttl));

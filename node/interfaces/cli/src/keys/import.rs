@@ -23,7 +23,7 @@ const READ_BYTES: usize = 8 << 20;
 /// How long a step is repeated, for example during an election.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-const AGAIN: &str = "run this command again; or give up with `seaworthy kv import --cancel`";
+const AGAIN: &str = "run this command again, or cancel the import with `seaworthy kv import --cancel`";
 
 pub(super) async fn run(
     options: &Import,
@@ -54,7 +54,7 @@ pub(super) async fn run(
     let copied = copy_keys(&source, revision, remote, id).await?;
     if copied != keys {
         return Err(interrupted(format!(
-            "it has counted {keys} keys, but sent {copied}"
+            "it reported {keys} keys, but sent {copied}"
         )));
     }
     let (latest, _) = source.position().await.map_err(interrupted)?;
@@ -67,7 +67,7 @@ pub(super) async fn run(
         let message = format!("{} was written during the copy", key.escape_ascii());
         return Err(Error::local(
             message,
-            format!("stop the clients of etcd, and {AGAIN}"),
+            format!("stop all etcd clients, and {AGAIN}"),
         ));
     }
 

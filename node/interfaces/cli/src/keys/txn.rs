@@ -93,7 +93,7 @@ fn parse(file: &str, text: &str) -> Result<Value, Error> {
     let mut failure = Vec::new();
     for (at, line) in text.lines().enumerate() {
         let wrong = |why: &str| Error::usage(format!("{file}:{}: {why}", at + 1), SEE_HELP);
-        let words = words(line).ok_or_else(|| wrong("a quote is not closed"))?;
+        let words = words(line).ok_or_else(|| wrong("unterminated quote"))?;
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         match words.as_slice() {
             [] => {}
@@ -145,7 +145,7 @@ fn parse_operation(words: &[&str]) -> Result<Value, &'static str> {
     }
 }
 
-/// Splits a line into words; none if a quote is not closed.
+/// Splits a line into words; none if unterminated quote.
 fn words(line: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut letters = line.chars().peekable();
@@ -213,7 +213,7 @@ mod tests {
             ("if a version = x", "t:1: this target needs a number"),
             ("if a size = 1", "t:1: the target must be one of"),
             ("then put a", "t:1: expected: put KEY VALUE"),
-            ("then put a \"b", "t:1: a quote is not closed"),
+            ("then put a \"b", "t:1: unterminated quote"),
         ] {
             let error = parse("t", text).unwrap_err().to_string();
             assert!(error.contains(message), "{text}: {error}");

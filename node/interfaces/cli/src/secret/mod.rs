@@ -50,7 +50,7 @@ pub async fn run(verb: Secret, remote: &Remote, context: &Context) -> Result<Com
             CommandOutput::new(json, text)
         }
         Secret::Rm { name } => {
-            let text = format!("secret {name} is removed\n");
+            let text = format!("secret {name} removed\n");
             let call = Call::<RemoveSecret>::new().with(&SECRET, name);
             let json = remote.send(call).await?;
             CommandOutput::new(json, text)

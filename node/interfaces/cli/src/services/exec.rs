@@ -142,12 +142,12 @@ impl Run<'_> {
         }
         if input.len() > SHARED_INPUT_BYTES_MAX {
             let message = format!(
-                "with --all, the input may have {} MiB",
+                "with --all, the input is limited to {} MiB",
                 SHARED_INPUT_BYTES_MAX >> 20
             );
             return Err(Error::usage(
                 message,
-                "run the command for one slot after the other",
+                "run the command for one slot at a time",
             ));
         }
         Ok(input.into())

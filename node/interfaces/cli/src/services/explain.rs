@@ -38,7 +38,7 @@ pub(crate) async fn explain(options: &Explain, remote: &Remote) -> Result<Comman
         text += &format!("\n{} more tasks not shown\n", answer.left_out);
     }
     if !answer.events.is_empty() {
-        text += "\nevents of the service\n";
+        text += "\nservice events\n";
         text += &event_lines(&answer.events, options.all);
     }
     Ok(CommandOutput::new(json, text))

@@ -106,7 +106,7 @@ fn add_to(spec: &mut Spec, current: &Spec, targets: Result<Vec<String>, String>)
             let what = if mount.replicated {
                 "a replicated volume"
             } else {
-                "a volume, stays on its worker"
+                "a local volume"
             };
             text += &format!(
                 "note: {name}: its image has the VOLUME {target}, so each replica gets {what}, and is updated stop-first; if these files are not needed, mount a tmpfs there\n"

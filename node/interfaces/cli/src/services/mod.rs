@@ -208,7 +208,7 @@ async fn becomes_free(
     match show(name, remote).await {
         Ok(old) if old.removing => {
             context.note(&format!(
-                "waiting until the tasks of the removed {name} have ended"
+                "waiting for the tasks of the removed service {name} to stop"
             ));
             let deadline = remote.clock.now().plus(wait.wait_timeout);
             wait_until_removed(name, deadline, remote)
@@ -625,7 +625,7 @@ async fn inspect(name: &str, remote: &Remote) -> Result<CommandOutput, Error> {
         rows.extend(next_ms.map(|at_ms| ("next run", table::time(at_ms))));
     }
     if let Some(share) = service.admitted {
-        rows.push(("calls let in", format!("{} %", share.percent)));
+        rows.push(("traffic admitted", format!("{} %", share.percent)));
     }
     if service.versions.len() > 1 {
         let versions: Vec<String> = service.versions.iter().map(u64::to_string).collect();

@@ -255,7 +255,7 @@ async fn ask(
         .await
     {
         Ok(Ok(document)) => {
-            pin(tag, &document).ok_or_else(|| "the registry's response is no manifest".to_owned())
+            pin(tag, &document).ok_or_else(|| "the registry's response is not a manifest".to_owned())
         }
         Ok(Err(images::Error::NotFound(_))) => return Err(Unresolved::NotFound),
         // What follows the semicolon is advice for workers.

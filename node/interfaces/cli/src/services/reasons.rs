@@ -96,7 +96,7 @@ fn of_task(task: &TaskInfo) -> Option<String> {
     match task.state {
         State::Running | State::Complete if !task.restarting => None,
         _ if !reason.is_empty() => Some(reason),
-        State::Assigned => Some(format!("waiting for a response of worker {node}")),
+        State::Assigned => Some(format!("waiting for a response from worker {node}")),
         State::Preparing => Some("waiting for its image and files".to_owned()),
         State::Starting => Some("started, waiting until it is healthy".to_owned()),
         _ => None,
@@ -123,8 +123,8 @@ pub(super) async fn check_ports(
         };
         checks += 1;
         if checks == PORT_CHECKS {
-            let hint = "publish another port, or free this one (`ss -tulpn` names its program): \
-                        the workers keep trying";
+            let hint = "publish another port, or free this one (`ss -tulpn` shows which process uses \
+             it): the workers keep trying";
             return Err(Error::local(format!("{name} runs, but {closed}"), hint));
         }
         remote.clock.sleep(PORT_PAUSE).await;

@@ -43,7 +43,7 @@ impl SilentWorkers {
             Err(Error::Remote(error)) if error.code == Code::Unreachable => error.into(),
             Err(Error::Remote(mut error)) if error.code == Code::Timeout => {
                 let node = task.node.as_deref().unwrap_or_default();
-                error.message = format!("cannot read from worker {node} in time");
+                error.message = format!("timed out reading from worker {node}");
                 Error::from(error.hint("check it with `seaworthy node ls`"))
             }
             other => return other,

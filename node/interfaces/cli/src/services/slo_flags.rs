@@ -61,7 +61,7 @@ impl SloFlags {
                 slo.latency_ms = Some(ms).filter(|ms| *ms > 0);
             }
         } else if self.slo_window.or(self.slo_latency).is_some() {
-            let message = "the service has no objective to configure";
+            let message = "the service has no SLO to configure";
             return Err(Error::usage(message, "add --slo, such as --slo 99.9"));
         }
         Ok(())

@@ -92,7 +92,7 @@ fn parse(path: &str, file: &[u8]) -> Result<Vec<Record>, Error> {
             .ok_or("a line has no time".to_owned())
     });
     records.map_err(|why| {
-        let message = format!("{path} is no report of drills: {why}");
+        let message = format!("{path} is not a drill report: {why}");
         Error::local(message, "choose another file with --report")
     })
 }

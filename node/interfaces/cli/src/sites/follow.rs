@@ -39,7 +39,8 @@ pub(crate) fn removed(site: &SiteInfo) -> String {
         None => "its copy was not complete".to_owned(),
     };
     format!(
-        "site {} was a follower, and now accepts writes alone; {loss}\nnot copied: {}\nnothing fences the sites of the pair: keep them off\n{}",
+        "site {} was a follower, and now accepts writes alone; {loss}\nnot copied: \
+         {}\nnothing fences the sites of the pair: keep them shut down\n{}",
         site.name,
         site_topics::not_copied(&[]),
         old_key(site)

@@ -74,7 +74,7 @@ async fn member(name: &str, global: &Global, context: &Context) -> Result<Member
     let member = Member::read(name, remote, authority).await?;
     if member.address.authority.is_none() {
         context.note(&format!(
-            "warning: context {name} has no authority: this site is read without TLS"
+            "warning: context {name} has no CA fingerprint: this site is read without TLS"
         ));
     }
     Ok(member)
@@ -144,7 +144,9 @@ async fn seed(
     Ok(CommandOutput::new(
         json!({ "backup": backup, "revision": revision, "keys": keys }),
         format!(
-            "site {name} has got {keys} keys at revision {revision} from {backup}\nit reads at least {behind} later revisions from site {peer}: see `seaworthy site status --context {name}`\n"
+            "site {name} loaded {keys} keys at revision {revision} from {backup}\nit reads at \
+             least {behind} later revisions from site {peer}: see `seaworthy site status \
+             --context {name}`\n"
         ),
     ))
 }
@@ -234,7 +236,8 @@ fn role_problem(site: &SiteInfo) -> Option<String> {
         SiteRole::Primary if !site.state.has_standby => "no standby follows this site",
         SiteRole::Primary | SiteRole::Yielding => site.refusal.as_deref()?,
         SiteRole::Fenced if site.is_follower => {
-            "this site has changes that a failover has lost: run `seaworthy site rejoin --export FILE`"
+            "this site has changes that were lost in a failover: run `seaworthy site rejoin \
+             --export FILE`"
         }
         SiteRole::Follower if site.synced_ms.is_none() => "there is no complete copy yet",
         SiteRole::Fenced => {
@@ -380,7 +383,7 @@ async fn write_export(
         .map(|_| connect(&named(global, &site.peer.name), context));
     let primary = primary.transpose()?;
     if path == "-" || context.read_if_exists(&path)?.is_some() {
-        let message = format!("{path} is not a new file");
+        let message = format!("{path} must be a new file");
         return Err(Error::usage(message, "choose another name"));
     }
     let Exported {
@@ -392,12 +395,12 @@ async fn write_export(
         compacted_until,
     } = export::read(remote, site, failover, primary.as_ref()).await?;
     let mut text =
-        format!("{revisions} revisions were lost; {changes} changes of keys exported to {path}\n");
+        format!("{revisions} revisions were lost; {changes} key changes exported to {path}\n");
     if primary.is_some() {
-        text += &format!("{records} records of topics may be lost, and are in the file, too\n");
+        text += &format!("{records} topic records may be lost, and are also in the file\n");
     }
     if gaps > 0 {
-        text += "retention or compaction may have removed lost records: see the lines `gap`\n";
+        text += "retention or compaction may have removed lost records: see the `gap` lines\n";
     }
     if let Some(history_after) = compacted_until {
         text += &format!(

@@ -78,7 +78,7 @@ fn describe_loss(copies: &TopicCopies) -> Vec<String> {
             )
         };
         let since = match copy.synced_ms {
-            Some(ms) => format!("and commits of groups, since {}", table::time(ms)),
+            Some(ms) => format!("and consumer group commits, since {}", table::time(ms)),
             None => "of any age: the copy was not complete".to_owned(),
         };
         let lag = copy.lag_records;

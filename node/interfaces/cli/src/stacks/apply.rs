@@ -122,7 +122,7 @@ pub(crate) async fn run(
         context.out(&format!("{json:#}\n"))?;
     }
     if applied.is_err() && !options.dry_run && !run.changes.is_empty() {
-        context.err("note: the changes so far stay; run the command again to continue\n");
+        context.err("note: the changes made so far were kept; run the command again to continue\n");
     }
     applied.map(|()| Exit::Ok)
 }
@@ -148,7 +148,7 @@ fn read(options: &ApplyStack, context: &Context) -> Result<(Stack, Vec<Spec>), E
     let Some((name, overrides)) = names.split_first() else {
         return Err(Error::usage(
             "this directory has no compose.yaml",
-            "name a file with -f",
+            "specify a file with -f",
         ));
     };
     project.overrides = overrides;
@@ -320,7 +320,7 @@ impl Run<'_> {
                     && self.stack.inactive.contains(&old.name) =>
                 {
                     self.context.note(&format!(
-                        "note: {} stays as it is: its profile is not chosen",
+                        "note: {} is left unchanged: its profile is not enabled",
                         old.name
                     ));
                     self.existing.push(old);
@@ -595,7 +595,7 @@ impl Run<'_> {
             if dependency.service == name {
                 match self.wait_for(dependency).await {
                     Err(_) if !dependency.is_required => self.context.note(&format!(
-                        "note: {name} goes on without {}, which is not required",
+                        "note: {name} continues without {}, which is not required",
                         dependency.needs
                     )),
                     waited => waited?,
@@ -641,7 +641,7 @@ impl Run<'_> {
                 _ => {
                     if !std::mem::replace(&mut is_reported, true) {
                         self.context
-                            .err(&format!("{service} waits until {needs} has {goal}\n"));
+                            .err(&format!("{service} is waiting until {needs} has {goal}\n"));
                     }
                     if self.remote.clock.now() < eager_until {
                         self.remote.clock.sleep(EAGER_POLL_INTERVAL).await;

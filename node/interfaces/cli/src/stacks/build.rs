@@ -80,7 +80,7 @@ impl StackImages<'_> {
     fn assumed_image(&self, spec: &Spec) -> BuiltImage {
         let name = &spec.name;
         self.context.note(&format!(
-            "note: {name} would be built; a dry run does not show changes of its image"
+            "note: {name} would be built; a dry run does not show changes to its image"
         ));
         let current = self.current(spec);
         let image = current.and_then(|old| old.image.clone());

@@ -34,7 +34,7 @@ pub(crate) async fn run(
         }
         Broker::Rebalance(options) if options.cancel => {
             let json = remote.send(Call::<CancelRebalance>::new()).await?;
-            let text = "no rebalance is in progress any more\n".to_owned();
+            let text = "the rebalance is no longer in progress\n".to_owned();
             CommandOutput::new(json, text)
         }
         Broker::Rebalance(options) => rebalance(options, remote, context).await?,
@@ -100,7 +100,7 @@ async fn drain(
         let broker = answer.brokers.iter().find(|broker| broker.id == id);
         match broker.filter(|broker| broker.replicas > 0) {
             Some(broker) if broker.state == BrokerState::Active => {
-                let message = format!("the drain has ended: somebody has activated {name}");
+                let message = format!("the drain was cancelled: {name} was activated again");
                 return Err(Error::local(message, "see: seaworthy events"));
             }
             Some(broker) => progress.pause(broker.replicas).await?,

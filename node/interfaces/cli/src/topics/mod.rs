@@ -104,7 +104,7 @@ fn replica_count(requested: Option<u32>, actual: u32) -> String {
     let note = match (requested, actual) {
         (Some(2), 2) => " (they tolerate no failure; a third is added when a broker can take it)",
         (Some(2), 3) => {
-            " (instead of 2: writes need a majority, so it takes 3 to tolerate a failure)"
+            " (instead of 2: writes need a quorum, so it takes 3 to tolerate a failure)"
         }
         _ => "",
     };
@@ -130,7 +130,7 @@ fn to_set(settings: &[String]) -> Result<BTreeMap<String, String>, Error> {
 
 fn invalid_setting(text: &str) -> Error {
     let message = format!("invalid setting \"{text}\"");
-    Error::usage(message, "write SETTING=VALUE, such as retention.ms=3600000")
+    Error::usage(message, "use SETTING=VALUE, such as retention.ms=3600000")
 }
 
 async fn set(
@@ -191,7 +191,7 @@ fn listing(topics: &[TopicInfo]) -> String {
             topic.partitions.to_string(),
             topic.replicas.to_string(),
             match (topic.without_leader, topic.full) {
-                (0, full @ 1..) => format!("{full} of {} refuse records", topic.partitions),
+                (0, full @ 1..) => format!("{full} of {} reject writes", topic.partitions),
                 _ => health(
                     topic.partitions,
                     topic.under_replicated,

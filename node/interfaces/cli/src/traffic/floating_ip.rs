@@ -74,7 +74,7 @@ async fn add(
     let info = loop {
         let Some(info) = find(address, remote).await? else {
             return Err(Error::local(
-                format!("floating IP {address} was removed meanwhile"),
+                format!("floating IP {address} was removed while waiting"),
                 "",
             ));
         };

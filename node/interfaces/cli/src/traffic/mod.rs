@@ -18,8 +18,8 @@ use client::remote::Remote;
 use std::collections::BTreeMap;
 
 /// Follows the roots of failing calls: a proxy does not look into connections.
-pub(crate) const ROOTS_CAVEAT: &str = "note: calls to ports fail only by failed connections and \
-    time-outs (timeouts.response_ms), so the cause can be a service that a root calls\n";
+pub(crate) const ROOTS_CAVEAT: &str = "note: on ports, only connection errors and timeouts \
+    (timeouts.response_ms) count as failures, so the real cause may be a dependency of a root\n";
 
 /// The connections to a task through all workers.
 #[derive(Default)]
@@ -70,7 +70,7 @@ pub(crate) async fn traffic(name: &str, remote: &Remote) -> Result<CommandOutput
 pub(crate) async fn calls(remote: &Remote) -> Result<CommandOutput, Error> {
     let (answer, json) = remote.call(Call::<ShowTraffic>::new()).await?;
     let mut text = if answer.calls.is_empty() {
-        "no calls yet to a published port, a route or the name of a service\n".to_owned()
+        "no traffic yet to a published port, a route or a service name\n".to_owned()
     } else {
         calls_table(&answer.calls)
     };
@@ -184,10 +184,10 @@ fn notes(node: &NodeTraffic) -> String {
         }
     }
     for (count, what) in [
-        (traffic.shed, "calls were shed because of their class"),
-        (traffic.timeouts, "tries got no response in time"),
-        (traffic.retries, "retries of requests"),
-        (traffic.ejections, "ejections of outliers"),
+        (traffic.shed, "requests were shed because of their priority class"),
+        (traffic.timeouts, "attempts timed out"),
+        (traffic.retries, "request retries"),
+        (traffic.ejections, "outlier ejections"),
     ] {
         if count > 0 {
             text += &format!("{name}: {count} {what}\n");

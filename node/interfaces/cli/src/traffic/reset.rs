@@ -27,7 +27,8 @@ pub(crate) async fn run(options: Reset, remote: &Remote) -> Result<CommandOutput
     };
     let whose = options.name.as_deref().unwrap_or("all services");
     let text = format!(
-        "breakers of {whose} reset: open ones let a few calls through, and close if these succeed\n"
+        "breakers of {whose} reset: open ones let a few requests through, and close if these \
+         succeed\n"
     );
     Ok(CommandOutput::new(json, text))
 }

@@ -31,11 +31,11 @@ pub(crate) fn of_service(
     let (rows, mut text): (Vec<_>, _) = (rows.collect(), String::new());
     if !rows.is_empty() {
         let heading = ["name", "task", "calls", "failed", "p50", "p95", "p99"];
-        text += "\ncalls that reached each task (requests to routes, connections to ports):\n";
+        text += "\ntraffic to each task (requests to routes, connections to ports):\n";
         text += &table::table(&heading, rows);
         let mut workers = answer.nodes.iter().flat_map(|node| &node.traffic);
         if workers.any(|traffic| traffic.timeouts > 0) {
-            text += "note: time-outs have no latency, and FAILED can miss those below a second\n";
+            text += "note: timeouts have no latency, and FAILED can miss those below a second\n";
         }
     }
     if answer.latency.is_some() {

@@ -35,9 +35,10 @@ pub(crate) async fn traffic(options: Traffic, remote: &Remote) -> Result<Command
     let call = of::<AdmitCalls>(&name).body(&AdmitRequest { percent });
     let json = remote.send(call).await?;
     let text = match percent {
-        100 => format!("calls to {name} resumed\n"),
+        100 => format!("traffic to {name} resumed\n"),
         _ => format!(
-            "{name} gets {percent} % of its calls; to end that: seaworthy service traffic resume {name} --gradual\n"
+            "{name} gets {percent} % of its traffic; to resume: seaworthy service traffic \
+             resume {name} --gradual\n"
         ),
     };
     Ok(CommandOutput::new(json, text))
@@ -60,9 +61,9 @@ pub(crate) async fn degradation(
         let rows = degraded.into_iter();
         let rows =
             rows.map(|degraded| vec![degraded.service, format!("{} %", degraded.admitted_percent)]);
-        text += &format!("\n{}", table::table(&["service", "calls let in"], rows));
-        text += "warning: calls from critical services to these are refused too; to keep one that \
-            they need: seaworthy service update NAME --class critical\n";
+        text += &format!("\n{}", table::table(&["service", "traffic admitted"], rows));
+        text += "warning: requests from critical services to these are also rejected; to keep one \
+         that they need: seaworthy service update NAME --class critical\n";
     }
     Ok(CommandOutput::new(json, text))
 }
@@ -116,7 +117,7 @@ fn features_text(switches: &SwitchesInfo, request: Option<&FeatureRequest>) -> S
     let mut text = table::table(&["feature", "category", "state", "services"], rows);
     if !switches.categories_off.is_empty() {
         let names = switches.categories_off.join(", ");
-        text += &format!("categories that are off: {names}\n");
+        text += &format!("disabled categories: {names}\n");
     }
     if request.is_some_and(|request| request.enabled && !request.is_category) {
         for feature in features.clone() {
@@ -134,7 +135,8 @@ fn features_text(switches: &SwitchesInfo, request: Option<&FeatureRequest>) -> S
     {
         let name = &request.name;
         text +=
-            &format!("no service names {name}: only programs that read the switches notice it\n");
+            &format!("no service refers to {name}: it only affects applications that read the feature \
+             flags\n");
     }
     text
 }

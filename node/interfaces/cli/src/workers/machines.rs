@@ -213,7 +213,7 @@ impl Request<'_> {
             clock.sleep(POLL_INTERVAL).await;
         }
         let message = format!("the {change} of {} is not complete yet", self.name);
-        let hint = "the cluster continues it; see: seaworthy node ls";
+        let hint = "it continues in the background; see: seaworthy node ls";
         Err(error::Error::new(Code::Timeout, message).hint(hint).into())
     }
 

@@ -135,12 +135,13 @@ pub async fn run(
             let call = of::<CancelTransfer>(&name).with(&ARCHIVE, transfer.ok_or_else(idle)?.id.0);
             CommandOutput::new(
                 remote.send(call).await?,
-                format!("volume {name} stays as it was\n"),
+                format!("volume {name} is unchanged\n"),
             )
         }
         Volume::Rm { name } => {
             let text = format!(
-                "volume {name} removed; its node deletes the files, unless that was removed or they are in a path that you mounted\n"
+                "volume {name} removed; its files will be deleted, unless its node was \
+                 removed or they are in a path that you mounted\n"
             );
             let call = Call::<RemoveVolume>::new().with(&VOLUME, name);
             let json = remote.send(call).await?;
@@ -168,7 +169,7 @@ async fn replicate_new(name: &str, remote: &Remote) -> Result<(), Error> {
 }
 
 fn copy_note(name: &str) -> String {
-    format!("the cluster copies the files; to give that up: seaworthy volume cancel {name}\n")
+    format!("the cluster is copying the files; to cancel: seaworthy volume cancel {name}\n")
 }
 
 async fn export(
@@ -179,7 +180,7 @@ async fn export(
 ) -> Result<Exit, Error> {
     if context.prints_to_terminal {
         return Err(Error::usage(
-            "an archive is not for a terminal",
+            "refusing to write an archive to a terminal",
             format!("add: > {name}.tar"),
         ));
     }
@@ -244,7 +245,7 @@ async fn copy(
     let (started, json) = remote.call(of::<MoveVolume>(name).body(&request)).await?;
     let shown = remote.call(of::<ShowVolume>(name)).await;
     let note = if shown.is_ok_and(|(answer, _)| answer.volume.replication.is_some()) {
-        format!("volume {name} is replicated, so its tasks wait for no copy of it\n")
+        format!("volume {name} is replicated, so its tasks do not wait for it to be copied\n")
     } else {
         copy_note(name)
     };

@@ -37,7 +37,7 @@ pub fn restored(
         ),
     };
     if let Some(gap) = &backup.topics.archive_gap {
-        log += &format!("WARNING: topics end before their archive does: {gap}.\n");
+        log += &format!("WARNING: topics are restored only up to a gap in their archive: {gap}.\n");
     }
     log += &format!("Lost: {}.\n", loss.describe());
     if loss.discarded_entries > 0 {
@@ -55,7 +55,8 @@ pub fn restored(
         .as_ref()
         .is_some_and(|topics| !topics.left_out.is_empty())
     {
-        log += "If an older backup has a topic that this one left out, bring it back in the new cluster: seaworthy backup restore-topic NAME --replace\n";
+        log += "To restore a topic that this backup skipped from an older one, run in the new \
+         cluster: seaworthy backup restore-topic NAME --replace\n";
     }
     let mut json = to_json(&created, &partitions);
     loss.add_to(&mut json);
@@ -115,7 +116,7 @@ pub fn recovered(
     json["unusable_replicas"] = json!(recovered.unusable);
     let unusable = recovered.unusable.iter();
     let mut losses: String = unusable.map(|why| format!("not usable: {why}\n")).collect();
-    let missing = "no usable replica is in these directories; also give any damaged-* in them";
+    let missing = "no usable replica found in these directories; also pass any damaged-* subdirectories";
     losses += &topics::describe_losses(&recovered.losses, missing);
     let Some((created, partitions)) = recovered.cluster else {
         return CommandOutput::of_check(json, text + &losses + LOSS_NOT_ACCEPTED, false);
@@ -162,7 +163,8 @@ fn comparison(source: &Comparison) -> String {
     let best = &source.candidates[0];
     if let Some(why) = &best.damage {
         text += &format!(
-            "damaged: {}: {why}. Its newest intact store or snapshot is used, and its log up to the damage\n",
+            "corrupt: {}: {why}. Using its newest intact store or snapshot, and its log up to \
+             the corruption\n",
             best.dir.display()
         );
     }
@@ -172,18 +174,21 @@ fn comparison(source: &Comparison) -> String {
     text + &format!("\n{}\n", loss(source))
 }
 
-const TOPICS: &str = "Partitions of topics have majorities of their own. With --yes, this command lists those that may have lost records, and asks for --accept-loss.";
+const TOPICS: &str = "Each topic partition has its own quorum. With --yes, this command lists \
+    those that may have lost records, and asks for --accept-loss.";
 
 fn loss(source: &Comparison) -> String {
     let (given, voters) = (source.candidates.len(), source.voters.len());
     let Some(loss) = source.possible_loss else {
         return format!(
-            "These are logs of a majority of the {voters} voters: no acknowledged write to keys or services is lost, if they are the current disks, not older copies. {TOPICS}"
+            "These logs are from a quorum of the {voters} voters: no acknowledged write to \
+             keys or services is lost, if they are the current disks, not older copies. \
+             {TOPICS}"
         );
     };
     let cause = match source.candidates[0].damage {
         Some(_) => "the best directory has no intact log".to_owned(),
-        None => format!("{given} of {voters} voters are no majority"),
+        None => format!("{given} of {voters} voters are not a quorum"),
     };
     let mut text = format!(
         "WARNING: {cause}. Acknowledged writes after entry {} may be lost: it is the last one that the best log knows to be committed",
@@ -288,7 +293,7 @@ fn next_steps(config: &Config, created: &Created, partitions: &[RestoredPartitio
         text += "Only this manager has the topics, until `seaworthy topic ls` shows no missing replicas.\n";
         if config.listen.kafka.is_none() {
             text +=
-                "WARNING: it serves them, and gives them to others, only with `listen.kafka`.\n";
+                "WARNING: it serves and replicates them only if `listen.kafka` is set.\n";
         }
     }
     if !created.from.adopts_workers {
@@ -298,7 +303,8 @@ fn next_steps(config: &Config, created: &Created, partitions: &[RestoredPartitio
         text += "API keys that were revoked after this state are valid again. Revoke them: seaworthy api-key revoke KEY\n";
     }
     if created.auth != AuthMode::Required {
-        text += "WARNING: everybody who can reach the cluster controls it, as in the restored state. To change that: seaworthy cluster auth required\n";
+        text += "WARNING: the restored state does not require authentication, so anyone who can reach \
+         the cluster controls it. To change that: seaworthy cluster auth required\n";
     }
     text
 }
