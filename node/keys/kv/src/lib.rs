@@ -32,6 +32,8 @@ mod read;
 pub mod record;
 mod scans;
 pub mod site;
+#[cfg(test)]
+mod tests;
 mod txn;
 
 pub use batch::{Abort, Batch, CommandContext, TXN_READ_BUDGET, Usage, refuse};

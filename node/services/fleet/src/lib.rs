@@ -27,6 +27,8 @@ mod sizes;
 mod spec_level;
 pub mod switches;
 #[cfg(test)]
+mod tests;
+#[cfg(test)]
 mod tolerant_tests;
 
 pub use command::{Command, PutCondition};

@@ -1,5 +1,5 @@
-//! What the state machine has for clients of etcd: nested transactions, comparisons of ranges,
-//! selections, kept values and leases, and lease ids that clients choose.
+//! What etcd clients rely on: nested transactions, comparisons of ranges, selections, kept values
+//! and leases, and lease ids that clients choose.
 
 use super::*;
 

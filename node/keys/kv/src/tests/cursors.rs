@@ -2,7 +2,7 @@
 
 use super::*;
 use base::view::{Scan, View};
-use kv::{Cursor, RangeCursor, ReadBudget, TxnCursor};
+use crate::{Cursor, RangeCursor, ReadBudget, TxnCursor};
 use std::cell::Cell;
 
 /// Counts the records that are read: all, and those with values.
@@ -112,7 +112,7 @@ fn a_reader_seeks_past_a_long_history_at_once() {
         let expected = read(&view, &get, 1).unwrap().0;
         let (records_in_entry, _) = view.1.take();
         let (mut cursor, ..) = RangeCursor::open(&view, &get, 1).unwrap();
-        cursor.use_counts(kv::KeyCounts::default().reader(3));
+        cursor.use_counts(crate::KeyCounts::default().reader(3));
         assert_eq!(cursor.read_all(&view).unwrap(), expected);
         assert!(view.1.get().0 + 10 < records_in_entry, "at {revision}");
     }
@@ -199,7 +199,7 @@ fn difference(before: &Memory, after: &Memory) -> base::view::Writes {
 
 #[test]
 fn cached_counts_hold_in_all_views_and_at_all_revisions() {
-    let (mut m, counts, mut views) = (TestState::new(), kv::KeyCounts::default(), Vec::new());
+    let (mut m, counts, mut views) = (TestState::new(), crate::KeyCounts::default(), Vec::new());
     let mut random = 1u64;
     let mut below = |end: u64| {
         random = random
@@ -251,7 +251,7 @@ fn cached_counts_hold_in_all_views_and_at_all_revisions() {
 
 #[test]
 fn a_reader_of_a_replaced_history_leaves_no_counts() {
-    let (old, mut new, counts) = (state(), TestState::new(), kv::KeyCounts::default());
+    let (old, mut new, counts) = (state(), TestState::new(), crate::KeyCounts::default());
     for key in ["a", "b", "bb", "d", "e"] {
         new.op(Op::Put(put(key, "")));
     }

@@ -4,7 +4,7 @@ use super::*;
 use ::secrets::KeyPair;
 use ::secrets::seal::{DataKey, SealContext, seal_for};
 use base::types::NodeId;
-use fleet::secret::Version;
+use crate::secret::Version;
 use scheduler::Explainer;
 use service::spec::SecretMount;
 

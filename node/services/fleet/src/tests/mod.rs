@@ -1,12 +1,11 @@
-//! Tests of the fleet's commands; `random` applies random logs to two replicas.
+//! Tests of the fleet's commands.
 //!
 //! [`TestFleet`] is a fleet with a clock and its written records. After each command, the loaded
 //! records must equal the fleet.
 
-mod access;
 mod assignment_size;
+mod cluster;
 mod plan;
-mod random;
 mod reconnect;
 mod replicas;
 mod secrets;
@@ -17,15 +16,14 @@ mod traffic;
 mod transfers;
 mod workers;
 
-use crate::ClusterCommand;
-use crate::ClusterState;
 use base::error::Refusal;
 use base::feature_level::Release;
-use base::records::{Changed, CommandResult, EntryContext, Event, JsonCommand, Refused};
+use base::records::{CommandResult, EntryContext, Event, JsonCommand, Refused};
 use base::types::{Epoch, Incarnation, ServiceId, TaskId, Term, WorkerId};
-use base::view::{Memory, Writes};
-use fleet::command::WorkerRegistration;
-use fleet::{Command, PutCondition};
+use base::view::Memory;
+use cluster::{TestCluster, TestCommand};
+use crate::command::WorkerRegistration;
+use crate::{Command, PutCondition};
 use scheduler::model::{LeaderContext, Status, Task, Worker};
 use scheduler::{Change, reconcile};
 use service::spec::Amounts;
@@ -52,7 +50,7 @@ fn seen(state: State) -> Observation {
 }
 
 struct TestFleet {
-    cluster: ClusterState,
+    cluster: TestCluster,
     records: Memory,
     index: u64,
     term: Term,
@@ -64,7 +62,7 @@ impl TestFleet {
     /// An empty fleet with the token `a`, valid for a day.
     fn new() -> Self {
         let mut test = TestFleet {
-            cluster: ClusterState::default(),
+            cluster: TestCluster::default(),
             records: Memory::default(),
             index: 100,
             term: Term(3),
@@ -88,7 +86,7 @@ impl TestFleet {
         test
     }
 
-    fn run(&mut self, command: impl Into<ClusterCommand>) -> Result<CommandResult, Refused> {
+    fn run(&mut self, command: impl Into<TestCommand>) -> Result<CommandResult, Refused> {
         let command = command.into();
         self.index += 1;
         self.now_ms += 10;
@@ -98,28 +96,26 @@ impl TestFleet {
             time_ms: self.now_ms,
             feature_level: base::feature_level::MAX,
         };
-        let read = ClusterCommand::from_json(&command.to_json()).unwrap();
-        assert_eq!(read, command);
+        if let TestCommand::Fleet(command) = &command {
+            let read: Command = serde_json::from_slice(&command.to_json()).unwrap();
+            assert_eq!(read, **command);
+        }
         let before = self.cluster.clone();
         let result = self.cluster.apply(&command, at);
         if result.is_err() {
             assert_eq!(self.cluster, before, "a refused command changes nothing");
         }
-        let mut writes = Writes::default();
-        for Changed { key, value, .. } in self.cluster.take_changes() {
-            writes.set(key, value);
-        }
-        self.records.write(&writes);
-        assert_eq!(ClusterState::load(&self.records).unwrap(), self.cluster);
+        self.records.write(&self.cluster.take_writes());
+        self.cluster.assert_equals_records(&self.records);
         result
     }
 
-    fn apply_ok(&mut self, command: impl Into<ClusterCommand>) -> CommandResult {
+    fn apply_ok(&mut self, command: impl Into<TestCommand>) -> CommandResult {
         self.run(command).unwrap()
     }
 
     /// Runs a command that must be refused with `expected` in the message; returns the reason.
-    fn refused(&mut self, command: impl Into<ClusterCommand>, expected: &str) -> Refusal {
+    fn refused(&mut self, command: impl Into<TestCommand>, expected: &str) -> Refusal {
         let refused = self.run(command).unwrap_err();
         assert!(refused.message.contains(expected), "{}", refused.message);
         refused.why
@@ -288,7 +284,7 @@ impl TestFleet {
     }
 }
 
-/// A service with `replicas` copies that reserve a tenth of a CPU each.
+/// A service with `replicas` replicas that reserve a tenth of a CPU each.
 fn spec(name: &str, replicas: u32) -> Spec {
     let mut spec = Spec::new(name, &["run", "1"]);
     spec.replicas = replicas;

@@ -375,9 +375,7 @@ impl Pair {
     }
 
     fn register(&self, name: &str, kind: RegistrationKind) -> Command {
-        let mut test = TestFleet::new();
-        test.cluster = (*self.cluster).clone();
-        let mut registration = test.registration_of(name);
+        let mut registration = registration_of(&self.cluster, name);
         let worker_state = &mut registration.worker_state;
         match kind {
             RegistrationKind::Honest => {}

@@ -542,9 +542,9 @@ fn a_reset_of_breakers_is_counted_and_makes_no_version() {
 
 #[test]
 fn number_of_services_and_volumes_is_limited() {
-    use fleet::NAMES_MAX;
+    use crate::NAMES_MAX;
     use scheduler::model::{Service, Volume};
-    let mut cluster = ClusterState::default();
+    let mut cluster = TestCluster::default();
     for at in 0..NAMES_MAX as u64 {
         let (id, name) = (ServiceId(at + 1), format!("s{at}"));
         let service = Service::new(id, spec(&name, 0));

@@ -1,7 +1,7 @@
 //! Tests of workers: joining, reporting, being marked down and being removed.
 
 use super::*;
-use fleet::REMOVED_MAX;
+use crate::REMOVED_MAX;
 use scheduler::Explainer;
 use scheduler::model::RemovedWorker;
 use service::status::Availability;

@@ -204,19 +204,6 @@ fn task_ids_far_beyond_the_counter_are_ignored() {
 }
 
 #[test]
-fn number_of_events_is_limited() {
-    let mut test = TestFleet::new();
-    let service = test.create(spec("web", 1));
-    let max = crate::cluster::EVENTS_MAX as u64;
-    let changes = (1..=max + 10)
-        .map(|id| create(TaskId(id), service))
-        .collect();
-    test.plan(changes);
-    assert_eq!(test.cluster.events.len(), crate::cluster::EVENTS_MAX);
-    assert!(test.cluster.events.keys().all(|key| key.0 == test.index));
-}
-
-#[test]
 fn completed_rollout_emits_an_event() {
     let mut test = TestFleet::with_workers(&["w1"]);
     test.create(spec("web", 1));

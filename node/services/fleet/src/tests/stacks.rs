@@ -20,7 +20,7 @@ fn a_service_keeps_its_stack() {
     test.create(member("shop", "test-db", json!({})));
     let (spec, condition) = (
         member("shop-test", "db", json!({})),
-        fleet::PutCondition::None,
+        crate::PutCondition::None,
     );
     test.refused(
         Command::ServicePut { spec, condition },

@@ -30,7 +30,7 @@ fn api_key(ttl_ms: Option<u64>) -> (String, ApiKey) {
 
 #[test]
 fn cluster_has_one_authority_per_data_key() {
-    let mut test = TestFleet::new();
+    let mut test = TestCluster::new();
     let create = |seed: u8, data_key: u64| {
         let key = DataKey::from_plaintext(&[2; 32]).unwrap();
         let authority = Authority::new(PrivateKey::generate(&mut rng(seed)));
@@ -68,7 +68,7 @@ fn cluster_has_one_authority_per_data_key() {
 
 #[test]
 fn keys_are_replaced_while_secrets_and_certificates_are_in_use() {
-    let mut test = TestFleet::new();
+    let mut test = TestCluster::new();
     test.keyring();
     let (mut rng, old) = (rng(4), DataKey::from_plaintext(&[2; 32]).unwrap());
     let authority = Authority::new(PrivateKey::generate(&mut rng));
@@ -168,7 +168,7 @@ fn keys_are_replaced_while_secrets_and_certificates_are_in_use() {
 
 #[test]
 fn last_administrator_keeps_the_api_key_while_auth_is_required() {
-    let mut test = TestFleet::new();
+    let mut test = TestCluster::new();
     let set = |mode| Command::AuthModeSet { mode };
     test.apply_ok(set(AuthMode::Warn));
     assert_eq!(test.last_event().message, "auth set to warn, was off");
@@ -194,7 +194,7 @@ fn last_administrator_keeps_the_api_key_while_auth_is_required() {
 
 #[test]
 fn managers_need_certificates_as_long_as_auth_is_required() {
-    let mut test = TestFleet::new();
+    let mut test = TestCluster::new();
     let set = |mode| Command::AuthModeSet { mode };
     test.apply_ok(Command::CertificatesRequire);
     assert!(!test.cluster.access.settings.requires_certificates);
@@ -207,7 +207,7 @@ fn managers_need_certificates_as_long_as_auth_is_required() {
 
 #[test]
 fn times_of_api_keys_follow_the_log() {
-    let mut test = TestFleet::new();
+    let mut test = TestCluster::new();
     let (text, key) = api_key(Some(HOUR_MS));
     let id = key.id.clone();
     test.apply_ok(Command::ApiKeyCreate { key: key.clone() });
@@ -221,7 +221,7 @@ fn times_of_api_keys_follow_the_log() {
 
 #[test]
 fn rotation_cannot_revive_a_revoked_api_key() {
-    let mut test = TestFleet::new();
+    let mut test = TestCluster::new();
     let (old, key) = api_key(None);
     let id = key.id.clone();
     test.apply_ok(Command::ApiKeyCreate { key: key.clone() });
@@ -255,7 +255,7 @@ fn rotation_cannot_revive_a_revoked_api_key() {
 
 #[test]
 fn events_say_who_caused_them() {
-    let mut test = TestFleet::new();
+    let mut test = TestCluster::new();
     let at = |index| EntryContext {
         index,
         ..EntryContext::default()
@@ -280,7 +280,7 @@ fn events_say_who_caused_them() {
 
 #[test]
 fn audit_log_keeps_changes_whatever_is_refused() {
-    let mut test = TestFleet::new();
+    let mut test = TestCluster::new();
     let (_, key) = api_key(None);
     let at = EntryContext {
         index: 200,
@@ -308,7 +308,7 @@ fn audit_log_keeps_changes_whatever_is_refused() {
 
 #[test]
 fn revocations_of_nodes_are_never_forgotten() {
-    let mut test = TestFleet::new();
+    let mut test = TestCluster::new();
     let revoke = |serial: &str, holder: &str, until_ms| Command::CertificateRevoke {
         serial: serial.parse().unwrap(),
         holder: holder.to_owned(),
