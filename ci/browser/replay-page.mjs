@@ -52,7 +52,7 @@ await page.check("#all-columns");
 assert.equal(await page.locator("#matrix thead th").count(), 41);
 
 await page.goto(`file://${dir}/worst.html`);
-assert.match(await text("#story"), /shop-web: [^\n]*\d+ calls failed/);
+assert.match(await text("#story"), /shop-web: [^\n]*\d+ requests failed/);
 await inspect("worst");
 
 await page.goto(`file://${dir}/rack-loss.html`);

@@ -306,7 +306,7 @@ await judge("nodes");
 await go("events");
 await judge("events");
 await go("what-if/w2");
-await see("Majority kept");
+await see("Quorum kept");
 await judge("what-if");
 
 // A large cluster. A second tab gets copies of a real worker and a real task, and the tasks change.

@@ -50,7 +50,7 @@ fn read_roots(path: &Path) -> Result<Vec<Certificate>, String> {
     let roots = Certificate::from_pem_bundle(&text)
         .ok()
         .filter(|roots| !roots.is_empty());
-    roots.ok_or_else(|| format!("{place} has no certificate in PEM"))
+    roots.ok_or_else(|| format!("{place} contains no PEM certificate"))
 }
 
 struct Server {
@@ -121,7 +121,7 @@ async fn order(account: &Account, host: &str, request: &[u8]) -> Result<String, 
     {
         let challenge = authorization.challenge(ChallengeType::Http01);
         challenge
-            .ok_or(Error::Unsupported("the challenge http-01"))?
+            .ok_or(Error::Unsupported("the http-01 challenge"))?
             .set_ready()
             .await?;
     }

@@ -51,16 +51,17 @@ impl Session {
         if !head.status.is_success() {
             return Err(Error::Other(format!("status {}", head.status).into()));
         }
-        let time = date(&head.headers, DATE).ok_or("the header Date")?;
+        let time = date(&head.headers, DATE).ok_or("the Date header")?;
         Ok(time.as_millis() as u64)
     }
 
     pub(crate) fn explain(&self, directory: &str, error: &Error) -> Failure {
         let message = match error {
             Error::Api(problem) => explain_problem(problem),
-            Error::Timeout(_) => "the authority has not finished in time".to_owned(),
+            Error::Timeout(_) => "timed out waiting for the CA".to_owned(),
             other => format!(
-                "the leader cannot use the authority {directory} ({}): check its network, its clock, and the settings `acme.*`",
+                "the leader cannot use the CA at {directory} ({}): check the leader's network, \
+                 its clock and the `acme.*` settings",
                 root_cause(other)
             ),
         };
@@ -103,20 +104,21 @@ impl HttpClient for Session {
 fn explain_problem(problem: &Problem) -> String {
     let kind = problem.r#type.as_deref().unwrap_or_default();
     let advice = match kind.trim_start_matches("urn:ietf:params:acme:error:") {
-        "dns" => "the authority cannot resolve the name: point it at the workers in the DNS",
+        "dns" => "the CA cannot resolve the hostname: point its DNS record at the workers",
         "connection" => {
-            "the authority cannot reach port 80: point the name at the workers, and open that port"
+            "the CA cannot reach port 80: point the hostname at the workers and open that port"
         }
         "unauthorized" | "incorrectResponse" => {
-            "the authority got no proof from port 80: check that all addresses of the name lead to workers"
+            "the CA got no valid challenge response on port 80: check that the hostname \
+             resolves only to workers"
         }
-        "rateLimited" => "a rate limit of the authority is reached",
-        "caa" => "a CAA record in the DNS forbids this authority",
-        "rejectedIdentifier" => "the authority issues no certificates for this name",
+        "rateLimited" => "the CA's rate limit was exceeded",
+        "caa" => "a CAA record in DNS does not allow this CA",
+        "rejectedIdentifier" => "the CA does not issue certificates for this hostname",
         "externalAccountRequired" => {
-            "the authority needs an external account, which is not supported: use another one"
+            "the CA requires external account binding, which is not supported: use another CA"
         }
-        _ => "the authority has refused",
+        _ => "the CA rejected the request",
     };
     format!("{advice} ({})", problem.detail.as_deref().unwrap_or(kind))
 }

@@ -169,7 +169,7 @@ impl Handle {
         let checker = lock(&self.storage_checker).clone();
         let checked = match checker {
             Some(checker) => checker(self.clone(), check).await,
-            None => Err("this manager runs no scheduled backups".to_owned()),
+            None => Err("this manager does not run scheduled backups".to_owned()),
         };
         checked.map_err(|why| Error::new(Code::Conflict, why))
     }
@@ -188,7 +188,7 @@ impl Handle {
 
     fn snapshot_reader(&self) -> Result<&SnapshotReader, Error> {
         let reader = self.snapshots.as_ref();
-        reader.ok_or_else(|| Error::new(Code::Internal, "this node has no files"))
+        reader.ok_or_else(|| Error::new(Code::Internal, "this node has no snapshot directory"))
     }
 
     /// The keys of the cluster by name, encrypted for the recovery key. Empty without a recovery
@@ -210,7 +210,7 @@ impl Handle {
                 DATA_KEY,
                 key.bytes(),
             );
-            let unusable = || Error::new(Code::Conflict, "the recovery key is not usable");
+            let unusable = || Error::new(Code::Conflict, "the recovery key is invalid");
             let data_key = data_key.ok_or_else(|| unusable().hint("set a new one"))?;
             sealed.insert(DATA_KEY.to_owned(), data_key);
         }

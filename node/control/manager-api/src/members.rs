@@ -38,7 +38,7 @@ impl Handle {
         read.map_err(|error| Error {
             message: "this request changed nothing: the current members could not be confirmed"
                 .to_owned(),
-            ..error.hint("retry, or ask another manager; see `seaworthy cluster health`")
+            ..error.hint("retry, or use another manager; see `seaworthy cluster health`")
         })?;
         send().await
     }

@@ -8,7 +8,8 @@ use kv::command::Refused;
 const SPLIT_HINT: &str = "split it into parts; DELETE /v1/kv removes at most `limit` keys, and returns whether there are `more`";
 
 /// Hint while an operator keeps the cluster read-only.
-const READ_ONLY_HINT: &str = "`seaworthy cluster read-only` says for how long; end it with `seaworthy cluster read-only off`";
+const READ_ONLY_HINT: &str = "`seaworthy cluster read-only` shows the remaining time; turn it \
+                              off with `seaworthy cluster read-only off`";
 
 /// Converts a deterministic refusal: nothing changed, and a retry would change nothing.
 pub fn refusal(refused: Refused) -> Error {
@@ -19,7 +20,7 @@ pub fn refusal(refused: Refused) -> Error {
         Refusal::SessionUnknown => (Code::SessionUnknown, Some("open a new session")),
         Refusal::SessionStale => (
             Code::SessionStale,
-            Some("use a higher number for each write"),
+            Some("use a higher sequence number for each write"),
         ),
         Refusal::Compacted => (Code::Compacted, Some("read the keys again")),
         Refusal::FutureRevision => (Code::FutureRevision, None),

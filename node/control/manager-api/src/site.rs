@@ -86,7 +86,7 @@ impl Handle {
             Consistency::Bounded { max_age } => age.is_some_and(|age| age <= max_age),
             Consistency::Local => true,
         };
-        let hint = "read there, or accept older data with the consistency `bounded` or `local`";
+        let hint = "read from the primary, or allow stale reads with consistency `bounded` or `local`";
         if !is_allowed {
             return Err(Error::new(Code::TooStale, reason).hint(hint));
         }

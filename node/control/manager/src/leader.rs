@@ -693,7 +693,7 @@ fn is_unreachable(cluster: &ClusterState, worker: WorkerId) -> bool {
 fn overloaded() -> Error {
     Error::new(
         Code::Overloaded,
-        "too many worker calls are waiting for the leader",
+        "too many worker requests are waiting for the leader",
     )
     .hint("retry in a moment")
 }

@@ -229,7 +229,7 @@ fn leading_term(status: &Status) -> Option<Term> {
 /// The error for a call that reached a node that does not lead.
 fn not_leader(context: &Context) -> Error {
     let leader = context.status.borrow().leader_info();
-    Error::new(Code::NotLeader, "this manager is not the leader any more")
+    Error::new(Code::NotLeader, "this manager is no longer the leader")
         .leader(leader)
         .hint("retry with any manager")
 }

@@ -109,7 +109,7 @@ impl<'a> Callers<'a> {
     pub(crate) fn propagate(&self, effects: &mut Vec<ServiceEffect>) {
         let mut inherited = BTreeMap::new();
         for (outage, until) in [
-            (ServiceOutage::UntilReplaced, "a replacement runs"),
+            (ServiceOutage::UntilReplaced, "a replacement is running"),
             (ServiceOutage::UntilRepaired, "the fault is repaired"),
         ] {
             let down = effects.iter().filter(|effect| effect.outage <= outage);
@@ -123,7 +123,7 @@ impl<'a> Callers<'a> {
                     before: tasks,
                     after: tasks,
                     callers: self.of(service.id),
-                    summary: format!("Out until {until}, because it needs {cause}."),
+                    summary: format!("Down until {until}, because it needs {cause}."),
                 };
                 inherited.insert(name, effect);
             }

@@ -32,10 +32,10 @@ pub(crate) fn effects(
             down.contains(&holder)
         };
         let (is_lost, summary) = match (is_hit, has_managers) {
-            (false, _) if is_handed_over => (false, "Is handed over to another machine."),
+            (false, _) if is_handed_over => (false, "Handed over to another machine."),
             (false, _) => return None,
-            _ if able.is_subset(down) => (true, "Out: no other machine can hold it."),
-            (true, false) => (true, "Out: it cannot move without a quorum of managers."),
+            _ if able.is_subset(down) => (true, "Down: no other machine can hold it."),
+            (true, false) => (true, "Down: it cannot move without a quorum of managers."),
             (true, true) => (false, "Moves to another machine. Clients must reconnect."),
         };
         Some(FloatingIpEffect {

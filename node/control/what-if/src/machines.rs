@@ -228,7 +228,7 @@ impl<'a> Machines<'a> {
         let mut notes = Vec::from_iter(words::note("Down already", down));
         if self.all.iter().any(|machine| machine.zone().is_some()) {
             let outside = self.all.iter().filter(|machine| machine.zone().is_none());
-            let label = "Without a zone, and so assumed to survive the loss of each";
+            let label = "No zone label, so assumed to survive the loss of any zone";
             notes.extend(words::note(label, outside.map(|machine| machine.name)));
         }
         let others = self
@@ -239,7 +239,8 @@ impl<'a> Machines<'a> {
         notes.extend(words::note("On one machine", others));
         if self.by_host.is_empty() && self.all.len() > 1 {
             notes.push(
-                "All nodes run on one computer. The answer treats them as separate machines."
+                "All nodes run on one computer. This prediction treats them as separate \
+                 machines."
                     .to_owned(),
             );
         }

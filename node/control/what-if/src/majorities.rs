@@ -8,8 +8,8 @@ use base::types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use topics::{Command, OFFSETS};
 
-pub(crate) const WITHOUT_MANAGERS: &str = "Keys are unavailable, topics refuse records within 30 s, \
-    and no task is replaced. Running tasks go on, unless they need a lease.";
+pub(crate) const WITHOUT_MANAGERS: &str = "The KV store is unavailable, topics reject writes \
+    within 30 s, and no task is replaced. Running tasks keep running unless they need a lease.";
 pub(crate) const WITHOUT_OFFSETS: &str = "Consumer groups and transactions stop.";
 
 pub(crate) fn majority(voters: usize) -> usize {
@@ -28,14 +28,14 @@ pub(crate) fn managers(input: &Input, faults: &Faults<'_>) -> ManagersEffect {
         .count();
     let (voters, needed) = (voters.len(), majority(voters.len()));
     let summary = if left >= needed {
-        format!("Majority kept, with {left} of {voters} voters.")
+        format!("Quorum kept, with {left} of {voters} voters.")
     } else {
         let remedy = if disks < needed {
             " Too few disks are left: the cluster needs a forced recovery or a restore."
         } else {
             ""
         };
-        format!("Majority lost, with {left} of {voters} voters left. {WITHOUT_MANAGERS}{remedy}")
+        format!("Quorum lost, with {left} of {voters} voters left. {WITHOUT_MANAGERS}{remedy}")
     };
     ManagersEffect {
         voters,
@@ -91,11 +91,11 @@ fn summary(name: &str, topic: &TopicEffect, has_managers: bool) -> String {
             " But it needs the managers."
         };
         return format!(
-            "Majority kept, with fewer replicas in {}.{but}",
+            "Quorum kept, with fewer replicas in {}.{but}",
             words::count(topic.degraded.len(), "partition")
         );
     }
-    let mut text = format!("Majority lost in {}.", partitions(&topic.without_majority));
+    let mut text = format!("Quorum lost in {}.", partitions(&topic.without_majority));
     if name == OFFSETS {
         text += &format!(" {WITHOUT_OFFSETS}");
     }
@@ -125,7 +125,7 @@ pub(crate) fn notes(input: &Input, faults: &Faults<'_>) -> Vec<String> {
         words::note("Topics that wait until a replica has caught up", fragile),
         spare(input, faults),
         moves(input, &faults.drained.managers, drain).map(|moves| {
-            format!("Replicas of topics stay. With `seaworthy broker drain`, {moves}.")
+            format!("Partition replicas do not move. With `seaworthy broker drain`, {moves}.")
         }),
         moves(input, &faults.wiped.managers, remove)
             .map(|moves| format!("If you remove the lost managers and add none, {moves}.")),

@@ -26,7 +26,7 @@ impl<'a> Groups<'a> {
         let mut risk = risk(
             "managers".to_owned(),
             &causes,
-            &format!("the managers have no majority. {WITHOUT_MANAGERS}"),
+            &format!("the managers have no quorum. {WITHOUT_MANAGERS}"),
         );
         let apart = self.apart(
             voters
@@ -53,7 +53,7 @@ impl<'a> Groups<'a> {
         } else {
             let has_zones = self.machines.has_zones;
             let advice = Remedy::Managers { has_zones }.advice("", &[]);
-            advice.paragraph_with_commands(false) + " Then ask again."
+            advice.paragraph_with_commands(false) + " Then check again."
         };
         Some(risk)
     }
@@ -82,7 +82,7 @@ impl<'a> Groups<'a> {
                 risk.advice = advice;
             } else if groups.iter().any(|(_, partition)| partition.is_moving()) {
                 risk.advice =
-                    "Its replicas are moving. Ask again when they have arrived.".to_owned();
+                    "Its replicas are moving. Check again when the move is complete.".to_owned();
             } else {
                 if groups
                     .iter()
@@ -134,10 +134,11 @@ impl<'a> Groups<'a> {
         }
         let causes = Some(stopped.is_empty().then_some(all)).filter(|causes| !is_safe(causes))?;
         let mut effect = match causes {
-            _ if name == OFFSETS => format!("it has no majority. {WITHOUT_OFFSETS}"),
-            None => format!("there is no majority in {}.", partitions(&stopped)),
+            _ if name == OFFSETS => format!("it has no quorum. {WITHOUT_OFFSETS}"),
+            None => format!("there is no quorum in {}.", partitions(&stopped)),
             Some(_) => format!(
-                "a partition has no majority, and takes no records. That can happen to {exposed} of {}.",
+                "a partition has no quorum and rejects writes. This can happen to {exposed} of \
+                 {}.",
                 words::count(groups.len(), "partition")
             ),
         };
@@ -206,7 +207,7 @@ impl<'a> Groups<'a> {
         let apart = self.apart(active.map(|(id, _)| *id)).len();
         if apart < ENOUGH {
             return Some(format!(
-                "{} A broker is a manager that serves Kafka clients. Then ask again.",
+                "{} A broker is a manager that serves Kafka clients. Then check again.",
                 self.growth_advice(apart)
             ));
         }
@@ -219,7 +220,7 @@ impl<'a> Groups<'a> {
             "Replicas are placed by the setting `cluster.zone`, not by labels. Set it, and restart each manager",
             unaware,
         )?;
-        Some(advice + " Then ask again.")
+        Some(advice + " Then check again.")
     }
 }
 

@@ -45,7 +45,7 @@ pub fn predict(input: &Input, request: &WhatIfRequest) -> Result<WhatIfAnswer, E
     }
     if !complete {
         answer.notes.push(
-            "The scheduler reached its limit of work: more tasks may find a place.".to_owned(),
+            "The scheduler reached its work limit: more tasks may be schedulable.".to_owned(),
         );
     }
     answer.outages = outages(&answer);
@@ -202,14 +202,14 @@ fn add_services(answer: &mut WhatIfAnswer, input: &Input, faults: &Faults<'_>, a
                 _ if live().any(|task| task.slot == slot && faults.stalls(input, task)) => {
                     "a replicated volume has no quorum".to_owned()
                 }
-                _ if !faults.hits(from) => "its lease ends without managers".to_owned(),
+                _ if !faults.hits(from) => "its lease expires without managers".to_owned(),
                 _ if spec.mode == Mode::Global => {
                     "a task of a global service does not move".to_owned()
                 }
-                _ if !has_managers => "the managers have no majority".to_owned(),
-                _ if spec.schedule.is_some() => "the job runs again at its next time".to_owned(),
+                _ if !has_managers => "the managers have no quorum".to_owned(),
+                _ if spec.schedule.is_some() => "the job runs again at its next scheduled time".to_owned(),
                 _ if places.contains_key(&slot) && pending(&after.view, service.id).is_some() => {
-                    "it keeps running, and the drain waits: another task has no place".to_owned()
+                    "it keeps running and the drain waits: a replacement cannot be scheduled".to_owned()
                 }
                 Some(task) => words::shortened(&explainer.explain(task).summary),
                 None => "its slot waits for another task, or for a rollout".to_owned(),
@@ -230,7 +230,7 @@ fn add_services(answer: &mut WhatIfAnswer, input: &Input, faults: &Faults<'_>, a
     answer.tasks.sort_by_key(|task| task.to.is_some());
     answer
         .notes
-        .extend(words::note("Without a running task already", out_already));
+        .extend(words::note("Already without a running task", out_already));
     if hit_count > answer.tasks.len() {
         answer.notes.push(format!(
             "Only {LISTED_TASKS_MAX} of {hit_count} tasks are listed."
@@ -257,7 +257,7 @@ fn service_effect(
     } else if after == 0 {
         (
             ServiceOutage::UntilRepaired,
-            "Out until the fault is repaired",
+            "Down until the fault is repaired",
         )
     } else if !serves(&forecast.view, id) {
         (
@@ -267,14 +267,14 @@ fn service_effect(
     } else if before == 0 {
         (
             ServiceOutage::UntilReplaced,
-            "Out already, until a task starts",
+            "Already down, until a task starts",
         )
     } else if forecast.interrupted.contains(&id) {
-        (ServiceOutage::UntilReplaced, "Out until a replacement runs")
+        (ServiceOutage::UntilReplaced, "Down until a replacement is running")
     } else if is_split(service) && after < before {
         (
             ServiceOutage::UntilRepaired,
-            "Lacks part of its data until the fault is repaired",
+            "Part of its data is unavailable until the fault is repaired",
         )
     } else if is_split(service) {
         (
@@ -345,13 +345,13 @@ fn volumes(view: &ClusterView, faults: &Faults<'_>) -> Vec<VolumeEffect> {
                 words::shortened(path)
             ),
             _ if is_lost && is_in_backups => {
-                "Lost, except for what your last backup has.".to_owned()
+                "Lost, except for what is in your last backup.".to_owned()
             }
             _ if is_lost => "Lost. Backups do not include it.".to_owned(),
             None if faults.drained.workers.contains(&worker) => {
                 format!("Stays on {node}. Move it first: `seaworthy volume move {name} NODE`.")
             }
-            _ => format!("Out of reach until {node} is back."),
+            _ => format!("Unreachable until {node} is back."),
         };
         Some(VolumeEffect {
             name,

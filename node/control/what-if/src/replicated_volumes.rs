@@ -42,7 +42,7 @@ pub(crate) fn effect(
         "Lost with all its replicas. Only a backup can restore it.".to_owned()
     } else if is_lost {
         format!(
-            "Loses its quorum for good. `seaworthy volume promote {}` may lose the last writes.",
+            "Loses quorum permanently. `seaworthy volume promote {}` may lose the last writes.",
             volume.name
         )
     } else if !has_quorum(view, set, down) {
@@ -74,7 +74,7 @@ pub(crate) fn risks(view: &ClusterView, machines: &Machines<'_>) -> Vec<Risk> {
         let hosts = Vec::from_iter(hosts);
         let causes = machines.causes(&hosts, majority(set.voters.len()));
         let advice = if hosts.len() < 3 {
-            "It has fewer than three current replicas: `seaworthy cluster health` says why."
+            "It has fewer than three up-to-date replicas: see `seaworthy cluster health`."
         } else {
             "Its replicas need three machines, in three zones if there are several."
         };

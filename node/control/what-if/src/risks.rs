@@ -24,7 +24,9 @@ pub fn risks(input: &Input) -> RisksAnswer {
         }
     }
     if !machines.has_zones && machines.all.len() > 1 {
-        answer.notes.push("No zone was tried, because there are fewer than two. Name racks or rooms with `seaworthy node label NODE zone=NAME`.".to_owned());
+        answer.notes.push("Zone failures were not checked, because there are fewer than two \
+                           zones. Label racks or rooms with `seaworthy node label NODE \
+                           zone=NAME`.".to_owned());
     }
     let groups = Groups {
         input,
@@ -65,7 +67,7 @@ pub(crate) fn risk(name: String, causes: &Causes<'_>, effect: &str) -> Risk {
         causes: causes.iter().flatten().map(Domain::to_string).collect(),
         effect: match causes {
             Some(causes) => format!("Without {}, {effect}", words::any(causes)),
-            None => format!("Already now, {effect}"),
+            None => format!("Right now, {effect}"),
         },
         ..Risk::default()
     }

@@ -20,7 +20,7 @@ use service::{Spec, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 const LEASE_ADVICE: &str =
-    "Its leases end when the managers have no majority: remove their risk first.";
+    "Its leases expire when the managers lose quorum: fix that risk first.";
 
 /// Adds the risks of services, and notes about them. `of_managers` are the domains without which
 /// the managers have no majority.
@@ -45,7 +45,7 @@ pub(crate) fn add<'a>(
         !ids(now).eq(ids(view)) && failure_risk(machines, now, view, service).is_none()
     });
     answer.notes.extend(words::note(
-        "Judged as if their starts and rollouts had succeeded",
+        "Evaluated as if their starts and rollouts had succeeded",
         changing.map(|service| &service.current.spec.name),
     ));
 
@@ -178,13 +178,13 @@ fn failure_risk(
             (None, "it has no quorum.")
         }
         Some(causes) if is_failing && !causes.is_empty() => {
-            (Some(causes), "it is out: its other tasks fail.")
+            (Some(causes), "it is down: its other tasks fail.")
         }
         _ => return None,
     };
     let name = &service.current.spec.name;
     Some(Risk {
-        advice: format!("`seaworthy service explain {name}` says why."),
+        advice: format!("See `seaworthy service explain {name}`."),
         ..risk(format!("service/{name}"), &causes, effect)
     })
 }
@@ -223,7 +223,8 @@ fn try_domains<'a>(
         let mut after = settled.clone();
         after.change_workers(&nodes.workers, |worker| worker.status = Status::Down);
         if !after.settle(HORIZON_MS, &mut work) {
-            notes.push(format!("The scheduler reached its limit of work at {domain}. The list is whole, but may not say whether tasks are replaced."));
+            notes.push(format!("The scheduler reached its work limit at {domain}. The list is \
+                                complete, but may not show whether tasks are replaced."));
             break;
         }
         let mut explainer = None;
@@ -247,7 +248,7 @@ fn try_domains<'a>(
     }
     notes.extend(words::note(
         &format!(
-            "Without {}, CPU or memory is short for tasks of",
+            "Without {}, there is not enough CPU or memory for tasks of",
             words::any(needed)
         ),
         short,
@@ -265,12 +266,12 @@ fn effect<'a>(causes: &Causes<'a>, recovers: impl Fn(Domain<'a>) -> Option<bool>
     if domains.iter().any(|domain| recovers(*domain).is_none()) {
         "it has no running task.".to_owned()
     } else if lasting.is_empty() {
-        "it is out until a replacement runs.".to_owned()
+        "it is down until a replacement is running.".to_owned()
     } else if lasting.len() == domains.len() {
-        "it is out until the fault is repaired.".to_owned()
+        "it is down until the fault is repaired.".to_owned()
     } else {
         format!(
-            "it is out. Without {}, no replacement can run.",
+            "it is down. Without {}, no replacement can run.",
             words::any(lasting)
         )
     }
@@ -355,14 +356,14 @@ impl<'a> Trial<'a> {
         }
         let advice = match left.and_then(|left| left.last().copied()) {
             _ if !self.is_complete => format!(
-                "{} The scheduler reached its limit of work before it had tried that.",
+                "{} The scheduler reached its work limit before it could check this.",
                 tried.paragraph(old.stack.is_some())
             ),
             Some(domain) => format!(
-                "It needs a task outside of {domain}. {} Then ask again.",
+                "It needs a task outside {domain}. {} Then check again.",
                 self.obstacle(id, new, domain)
             ),
-            None => "Not all of its tasks have a place. Add a worker, then ask again.".to_owned(),
+            None => "Some of its tasks cannot be scheduled. Add a worker, then check again.".to_owned(),
         };
         (advice, Vec::new())
     }
@@ -388,8 +389,9 @@ impl<'a> Trial<'a> {
         match need.fits(view, &self.usage, worker, 2) {
             Err(Reason::Constraint(rule)) => unverified(&Remedy::Worker(vec![rule]), spec),
             Err(Reason::VolumeElsewhere { volume, .. }) => format!("Move a volume there: `seaworthy volume move {volume} {name}`."),
-            Err(reason) => format!("No worker there takes one ({name}: {reason}). Change that, or add a worker."),
-            Ok(()) => "Give each worker the label `zone`, and see whether the service has failed there, or shares a path with another one.".to_owned(),
+            Err(reason) => format!("No worker there can run one ({name}: {reason}). Fix that, or add a worker."),
+            Ok(()) => "Give each worker a `zone` label, and check whether the service has \
+                       failed there or shares a path with another service.".to_owned(),
         }
     }
 }

@@ -161,7 +161,7 @@ fn task_without_room_has_the_reason_of_the_scheduler() {
         risks(&input)
             .notes
             .concat()
-            .contains("is short for tasks of: web")
+            .contains("not enough CPU or memory for tasks of: web")
     );
 }
 
@@ -282,7 +282,7 @@ fn database_names_its_callers_and_is_never_scaled() {
         .get_mut(&WorkerId(1))
         .unwrap()
         .status = Status::Down;
-    assert!(input.risk("service/db").effect.starts_with("Already now"));
+    assert!(input.risk("service/db").effect.starts_with("Right now"));
 }
 
 #[test]
@@ -464,7 +464,7 @@ fn failing_tasks_are_no_copies() {
         input
             .risk("service/agent")
             .effect
-            .starts_with("Already now")
+            .starts_with("Right now")
     );
 }
 

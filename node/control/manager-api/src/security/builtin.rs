@@ -26,7 +26,7 @@ impl Handle {
     ) -> Result<Option<Arc<Tenant>>, String> {
         // Where workers need no certificate, a container could otherwise choose its own stack.
         if is_container {
-            return Err("a container has claimed to be a proxy".to_owned());
+            return Err("a container tried to impersonate a proxy".to_owned());
         }
         // A manager without a quorum stays silent, so the proxy chooses another one.
         self.confirm_rights(None)

@@ -194,7 +194,7 @@ pub async fn run(handle: Handle, vault: Vault, tls: Tls) {
             Ok(()) if is_rotating(&cluster) => ROTATION_INTERVAL,
             Ok(()) => CHECK_INTERVAL,
             Err(error) => {
-                tracing::debug!(%error, "this manager has no certificate now, trying again");
+                tracing::debug!(%error, "cannot issue this manager's certificate; retrying");
                 RETRY_PAUSE
             }
         };
@@ -238,7 +238,7 @@ impl CertificateKeeper {
                 // This node may become the leader without a change of the fleet.
                 _ => Err(Error::new(
                     Code::TooStale,
-                    "the cluster has no authority yet",
+                    "the cluster has no CA yet",
                 )),
             };
         };
@@ -269,7 +269,7 @@ impl CertificateKeeper {
         let broken = |reason: String| Error::new(Code::Internal, reason);
         let authority = record.open(&key);
         let authority =
-            authority.ok_or_else(|| broken("the authority cannot be decrypted".to_owned()))?;
+            authority.ok_or_else(|| broken("cannot decrypt the CA's private key".to_owned()))?;
         let issued = self
             .vault
             .issue_certificate(&authority, trust, &identity, &names, now_ms)

@@ -56,7 +56,7 @@ pub async fn run(clock: Clock, handle: Handle, vault: Vault) {
         let pause = match distributor.distribute(&cluster).await {
             Ok(pause) => pause,
             Err(error) => {
-                tracing::debug!(%error, "cannot distribute the data key of the secrets now, trying again");
+                tracing::debug!(%error, "cannot distribute the data key for secrets; retrying");
                 RETRY_PAUSE
             }
         };

@@ -27,14 +27,14 @@ impl Handle {
         let (id, old) = self.data_key(vault, end).await?;
         let (cluster, status) = (self.cluster(), self.status());
         if cluster.access.keyring.id != id {
-            let error = Error::new(Code::Conflict, "the data key has changed meanwhile");
+            let error = Error::new(Code::Conflict, "the data key was changed concurrently");
             return Err(error.hint("try again"));
         }
         let is_member = |id: NodeId| status.member(id).is_some();
         let authority = cluster.access.usable_authority();
         let rotation = vault.rotate(&cluster.access.keyring, &old, authority, is_member);
         let rotation = rotation.map_err(|refused| {
-            let hint = "`seaworthy cluster auth` names the nodes that still need a new certificate";
+            let hint = "`seaworthy cluster auth` lists the nodes that still need a new certificate";
             Error::new(Code::Conflict, refused.to_string()).hint(hint)
         })?;
         let mut rotation = Box::new(rotation);

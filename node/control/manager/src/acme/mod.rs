@@ -169,7 +169,7 @@ impl Orders {
             .access
             .settings
             .is_read_only(self.handle.log_time_ms());
-        let read_only = is_read_only.then_some("the cluster is read-only, and could not store it");
+        let read_only = is_read_only.then_some("the cluster is read-only, so the certificate could not be stored");
         let contact = Contact {
             directory: self.authority.directory(),
             now_ms: self.now_ms(),
@@ -243,7 +243,7 @@ impl Orders {
         let Err(failure) = self.order(term, host).await else {
             return Ok(());
         };
-        tracing::warn!(host, error = failure.message, "cannot get a certificate");
+        tracing::warn!(host, error = failure.message, "cannot obtain a certificate");
         let pause_ms = failure
             .retry_after
             .as_millis()
@@ -265,7 +265,7 @@ impl Orders {
             .is_none_or(|new| new.fingerprint() != key.fingerprint())
         {
             return Err(Failure::new(
-                "the authority has sent no certificate for the ordered key",
+                "the CA did not return a certificate for the requested key",
             ));
         }
         let public = format!("{DIRECTORY_LABEL}{}\n{chain}\n", self.authority.directory());
@@ -325,7 +325,7 @@ impl Orders {
 
     async fn call<T>(&self, pending: Pending<'_, T>) -> Result<T, Failure> {
         let answer = self.handle.clock().timeout(CALL_MAX, pending).await;
-        answer.map_err(|_| Failure::new("the authority has not finished in time"))?
+        answer.map_err(|_| Failure::new("timed out waiting for the CA"))?
     }
 }
 

@@ -134,14 +134,14 @@ impl Trial {
         }
         let (Tally { calls, bad }, most) = (self.calls, ramp.errors_max_percent);
         if u128::from(bad) * 100 > u128::from(most) * u128::from(calls.max(SAMPLE_MIN)) {
-            let reason = format!("{bad} of {calls} calls failed, more than {most} %");
+            let reason = format!("{bad} of {calls} requests failed, more than {most} %");
             return verdict(false, reason);
         }
         let is_complete = now >= end && has_most_workers && calls >= u64::from(ramp.calls_min);
         let is_seen =
             |(id, task): (&TaskId, &&Task)| task.is_available() && !self.silent.contains(id);
         if is_complete && of.tasks.iter().any(is_seen) {
-            return verdict(true, format!("{bad} of {calls} calls failed"));
+            return verdict(true, format!("{bad} of {calls} requests failed"));
         }
         None
     }
@@ -238,7 +238,7 @@ mod tests {
         assert_eq!(script.sample(159, Some((100, 51))), None);
         assert_eq!(script.trial.due, Instant(Duration::from_secs(160)));
         let verdict = script.sample(160, Some((150, 55)));
-        assert_eq!(verdict, ends(true, "5 of 100 calls failed"));
+        assert_eq!(verdict, ends(true, "5 of 100 requests failed"));
     }
 
     /// T-30.
@@ -249,7 +249,7 @@ mod tests {
         assert_eq!(script.sample(10, Some((1, 1))), None, "a single error");
         script.refused = 1;
         let verdict = script.sample(20, Some((1, 1)));
-        assert_eq!(verdict, ends(false, "2 of 2 calls failed, more than 5 %"));
+        assert_eq!(verdict, ends(false, "2 of 2 requests failed, more than 5 %"));
     }
 
     /// T-30.
@@ -288,7 +288,7 @@ mod tests {
         script.sample(0, Some((1_000, 0)));
         script.sample(10, Some((1_030, 0)));
         let verdict = script.sample(60, Some((10, 1)));
-        assert_eq!(verdict, ends(true, "1 of 40 calls failed"));
+        assert_eq!(verdict, ends(true, "1 of 40 requests failed"));
     }
 
     #[test]
@@ -300,7 +300,7 @@ mod tests {
         assert_eq!(script.sample(60, Some((12, 2))), None);
         (script.is_silent, script.refused) = (false, 9);
         let verdict = script.sample(70, Some((12, 2)));
-        assert_eq!(verdict, ends(true, "0 of 10 calls failed"));
+        assert_eq!(verdict, ends(true, "0 of 10 requests failed"));
     }
 
     #[test]

@@ -100,7 +100,7 @@ async fn sample(
     let has_most_workers = 2 * read.len() > asked;
     if let Some(error) = last_error.filter(|_| !has_most_workers) {
         let read = read.len();
-        tracing::warn!(asked, read, %error, "ramps wait: too few workers report their calls");
+        tracing::warn!(asked, read, %error, "ramps are paused: too few workers report traffic");
     }
     // Tasks may have failed while the workers were asked.
     let newest = handle.cluster();
@@ -126,7 +126,7 @@ async fn sample(
         // The next sample repeats it.
         if let Err(error) = handle.command(&command, None).await {
             let service = &service.current.spec.name;
-            tracing::warn!(service, %error, "cannot end the step of a ramp");
+            tracing::warn!(service, %error, "cannot complete a traffic ramp step");
         }
     }
 }
@@ -148,7 +148,7 @@ pub fn controls(cluster: &ClusterState, service: &Service) -> Vec<String> {
     let mut lines: Vec<String> = restrictions
         .map(|restriction| {
             format!(
-                "{} % of the calls are let in: {}",
+                "{} % of requests are admitted: {}",
                 restriction.percent, restriction.reason
             )
         })
@@ -161,20 +161,22 @@ pub fn controls(cluster: &ClusterState, service: &Service) -> Vec<String> {
         {
             let name = &off.name;
             lines.push(format!(
-                "the route {route} is refused: the feature {name} is off"
+                "route {route} is disabled: feature {name} is off"
             ));
         }
     }
     if let Some((ramp, percent)) = service.ramp().zip(service.current_percent()) {
         let (step, steps) = (service.rollout.canary + 1, ramp.steps_percent.len());
         lines.push(format!(
-            "the new version gets {percent} % of the calls: step {step} of {steps}; `service update --ramp off` skips the steps"
+            "the new version gets {percent} % of requests: step {step} of {steps}; `service \
+             update --ramp off` skips the steps"
         ));
     }
     if service.holds().next().is_some() {
         let ramp = service.ramp_settings();
         lines.push(format!(
-            "the step passes after {} s and {} calls, if its tasks stay healthy and at most {} % of the calls fail",
+            "the step passes after {} s and {} requests, if its tasks stay healthy and at most \
+             {} % of requests fail",
             ramp.hold_ms / 1_000,
             ramp.calls_min,
             ramp.errors_max_percent

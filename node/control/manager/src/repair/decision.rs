@@ -119,7 +119,7 @@ impl Situation {
             (Some(failed), Some(spare)) if failed.is_voter => self.demote(failed, spare),
             (Some(failed), Some(_)) => self.remove(failed),
             (Some(failed), None) if failed.is_voter => self.promote(repair, failed),
-            (_, None) => cancel("it is no voter any more"),
+            (_, None) => cancel("it is no longer a voter"),
         }
     }
 
@@ -139,11 +139,11 @@ impl Situation {
             }
             Step::Change(MemberChange::Remove { id }) => {
                 assert!(!member(id).is_voter && self.hold.is_none());
-                assert_eq!(member(id).contact, Contact::Down, "it may respond");
+                assert_eq!(member(id).contact, Contact::Down, "it may still be reachable");
                 assert_eq!(
                     self.replicas,
                     Replicas::None,
-                    "records would be lost with it"
+                    "removing it would lose records"
                 );
             }
             _ => {}
@@ -162,11 +162,11 @@ impl Situation {
             return blocked(failed, &reason);
         }
         if self.state.is_paused(self.now_ms) {
-            return blocked(failed, "the pause after the last repair has not ended");
+            return blocked(failed, "the cooldown after the last repair has not elapsed");
         }
         let mut spares = settings.spares.iter().filter_map(|id| self.member(*id));
         match spares.find(|spare| !spare.is_voter && spare.contact == Contact::CaughtUp) {
-            None => blocked(failed, "no spare responds and has caught up"),
+            None => blocked(failed, "no spare is reachable and caught up"),
             Some(spare) => Step::Record(RepairChange::Start(Repair {
                 failed: failed.id,
                 failed_name: failed.name.clone(),
@@ -239,7 +239,7 @@ impl Situation {
             Replicas::None => Step::Change(MemberChange::Remove { id: failed.id }),
             Replicas::Needed => complete(Some(&format!(
                 "start it, or run `seaworthy cluster members remove {}`; it keeps some \
-                 replicas, because records of topics would be lost with it",
+                 partition replicas, because removing them would lose records",
                 failed.name
             ))),
             Replicas::Assigned => Step::MoveReplicas(failed.id),
@@ -247,7 +247,7 @@ impl Situation {
                 complete(Some("its replicas have not moved yet"))
             }
             Replicas::Stalled => blocked(failed, "another broker of its topics does not respond"),
-            Replicas::Moving => blocked(failed, "its replicas of topics are still moving"),
+            Replicas::Moving => blocked(failed, "its partition replicas are still moving"),
         }
     }
 
@@ -289,7 +289,7 @@ impl Situation {
     }
 }
 
-const UNCONFIRMED: &str = "the leader does not reach it, but other managers may";
+const UNCONFIRMED: &str = "the leader cannot reach it, but other managers may";
 
 /// Whether a majority of `voters` can commit now.
 pub(super) fn has_majority<'a>(voters: impl Iterator<Item = &'a Member> + Clone) -> bool {
@@ -304,7 +304,7 @@ fn blocked(failed: &Member, reason: &str) -> Step {
 
 /// The text of the event `repair.blocked`.
 pub(super) fn waits(failed: &str, reason: &str) -> String {
-    format!("the repair of manager {failed} waits: {reason}")
+    format!("the repair of manager {failed} is waiting: {reason}")
 }
 
 fn cancel(reason: &str) -> Step {

@@ -118,7 +118,7 @@ impl Repairer<'_> {
             if machines::has_work(&self.handle.cluster())
                 && let Err(error) = self.change_machines().await
             {
-                tracing::debug!(%error, "a step in the change of a machine failed; retrying");
+                tracing::debug!(%error, "cannot change or remove a machine; retrying");
             }
             if is_on(&self.handle.cluster().repair)
                 && let Err(error) = self.step().await
@@ -172,7 +172,7 @@ impl Repairer<'_> {
             }
             .into(),
             Step::Change(change) => {
-                tracing::info!(?change, "automatic repair changes a member");
+                tracing::info!(?change, "automatic repair is replacing a member");
                 let changed = self.handle.change_members_in(self.term, change).await;
                 if let (Err(error), Some(repair)) = (&changed, &situation.state.current)
                     && error.code == Code::Conflict
@@ -299,7 +299,7 @@ impl Repairer<'_> {
         let (locks, _) = handle.read(lock, Consistency::Local, None).await?;
         let now_ms = handle.log_time_ms();
         let hold = if locks.count > 0 {
-            Some("a restart or an upgrade holds its lock")
+            Some("a restart or an upgrade is in progress")
         } else if cluster.access.settings.is_read_only(now_ms) {
             Some("the cluster is read-only")
         } else {

@@ -124,7 +124,7 @@ fn the_spare_votes_before_the_failed_voter_is_removed_and_a_pause_follows() {
     cluster.replicas = Replicas::None;
     cluster.expect(&["remove 3", "complete", ""]);
     cluster.get(2).contact = Contact::Down;
-    cluster.expect(&["has not ended"]);
+    cluster.expect(&["has not elapsed"]);
     cluster.now_ms = PAUSE_MS;
     cluster.expect(&["start 2 5"]);
 }
@@ -147,7 +147,7 @@ fn a_voter_that_returns_is_never_removed() {
 fn a_manager_with_the_last_records_stays_a_learner() {
     let mut cluster = with_failed_voter();
     cluster.replicas = Replicas::Needed;
-    cluster.expect(&["start 3 4", "promote 4", "demote 3", "lost with it", ""]);
+    cluster.expect(&["start 3 4", "promote 4", "demote 3", "lose records", ""]);
 }
 
 #[test]
