@@ -93,7 +93,7 @@ fn of_risks(answer: &RisksAnswer, accept: &[String]) -> Verdict {
     });
     text += &accepted_line(&Vec::from_iter(accepted.iter().map(|risk| &risk.name)));
     for risk in accepted.iter().filter(|risk| risk.causes.is_empty()) {
-        text += &format!("Warning: {} is out now.\n", risk.name);
+        text += &format!("Warning: {} is down now.\n", risk.name);
     }
     text += &match open.len() {
         0 if accepted.is_empty() => "No single point of failure.\n".to_owned(),
@@ -175,7 +175,7 @@ fn of_faults(answer: &WhatIfAnswer, accept: &[String]) -> Verdict {
     text += &match (open.is_empty(), accepted.is_empty()) {
         (true, true) => "No outage.\n".to_owned(),
         (true, false) => "No other outage.\n".to_owned(),
-        (false, _) => paragraph("Out or lost: ", &table::list(&open)),
+        (false, _) => paragraph("Down or lost: ", &table::list(&open)),
     };
     let unaccepted = open.into_iter().cloned().collect();
     Verdict { text, unaccepted }
