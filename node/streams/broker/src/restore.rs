@@ -181,7 +181,7 @@ impl Restorer {
         let replicas = replicas.get(&group).map_or(&[][..], Vec::as_slice);
         let former = self.new.former_streams.partitions.get(&group);
         survivor::rank(replicas, |members| {
-            former.is_some_and(|former| is_majority(former, members))
+            former.is_some_and(|former| has_all_records(former, members))
         })
     }
 
@@ -338,10 +338,12 @@ pub(crate) fn take_records(
     Ok(log)
 }
 
-/// Whether one of the logs of `members` has every acknowledged entry. While replicas move, the
-/// voters may be others than the cluster knows.
-fn is_majority(partition: &Partition, members: &[NodeId]) -> bool {
-    !partition.is_moving() && partition.survives(|node| !members.contains(&node))
+/// Whether one of the logs of `members` has every record of the partition. While replicas move, the
+/// voters may be others than the cluster knows. During a restore, even a quorum lacks records.
+fn has_all_records(partition: &Partition, members: &[NodeId]) -> bool {
+    partition.restore.is_none()
+        && !partition.is_moving()
+        && partition.survives(|node| !members.contains(&node))
 }
 
 impl ClusterBroker {
@@ -388,4 +390,17 @@ impl ClusterBroker {
         }
         Ok(())
     }
+}
+
+#[test]
+fn a_partly_restored_partition_is_incomplete_even_with_a_quorum() {
+    let members = [NodeId(1), NodeId(2), NodeId(3)];
+    let mut partition = Partition {
+        replicas: members.to_vec(),
+        voters: members.to_vec(),
+        ..Partition::default()
+    };
+    assert!(has_all_records(&partition, &members));
+    partition.restore = Some(7);
+    assert!(!has_all_records(&partition, &members));
 }

@@ -25,8 +25,8 @@ pub fn losses(partitions: &[RestoredPartition], missing: &str) -> String {
 
 /// As [`losses`], also before the partitions are written.
 pub fn describe_losses(partitions: &[PartitionLoss], missing: &str) -> String {
-    let incomplete =
-        "may have lost their last records: no quorum of intact replicas is left";
+    let incomplete = "may have lost their last records: no quorum of intact replicas is left, or \
+                      `backup restore-topic` had not finished";
     let empty = format!("are empty and begin at offset 0: {missing}");
     let mut text = String::new();
     for (contents, what) in [
