@@ -315,7 +315,7 @@ unsafe fn put_stat(result: Res<Stat>, out: *mut StatBuf) -> c_int {
             let mut st: StatBuf = std::mem::zeroed();
             st.st_dev = 0x5d00 + s.disk;
             st.st_ino = s.ino;
-            st.st_nlink = u64::from(s.links);
+            st.st_nlink = libc::nlink_t::from(s.links);
             st.st_mode = type_and_mode(&s);
             st.st_size = s.len as i64;
             st.st_blksize = 4096;

@@ -11,6 +11,7 @@
     reason = "a command uses the terminal and reads its own executable"
 )]
 
+use crate::arch::{CALL_BYTES, call_target};
 use crate::edges;
 use crate::runner::run_all;
 use crate::sweep::command::SweepArgs;
@@ -28,8 +29,6 @@ const CRATES: &str = "node";
 const EXCLUDED: [&str; 4] = ["bench", "cli", "operator", "raft-proto"];
 /// Symbol of the callback.
 const CALLBACK: &str = "__sanitizer_cov_trace_pc";
-/// Length of a call instruction: one byte for the opcode, four for the distance from its end.
-const CALL_BYTES: usize = 5;
 
 #[derive(Args)]
 pub(crate) struct CoverageArgs {
@@ -131,12 +130,8 @@ fn lines_of(program: &[u8]) -> Result<Lines> {
 pub fn calls(code: &[u8], start: u64, callee: u64) -> impl Iterator<Item = u64> + '_ {
     let words = code.windows(CALL_BYTES).enumerate();
     words.filter_map(move |(at, word)| {
-        let &[0xe8, a, b, c, d] = word else {
-            return None;
-        };
         let end = start + (at + CALL_BYTES) as u64;
-        let distance = i64::from(i32::from_le_bytes([a, b, c, d]));
-        (end.wrapping_add_signed(distance) == callee).then_some(end)
+        (call_target(word, end)? == callee).then_some(end)
     })
 }
 

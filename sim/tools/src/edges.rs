@@ -3,55 +3,15 @@
 //! Only the build for `storm coverage` counts (`sim/launch/count-edges`):
 //! there LLVM's pass `sancov-module` calls `__sanitizer_cov_trace_pc` at each edge of the node's
 //! crates. The callback increments a counter and marks its return address in a map with one byte
-//! per byte of code. It is written in assembly, so that no flag can instrument it. In every other
-//! build nothing calls it, and all functions here return zero.
+//! per byte of code. It is written in assembly (`arch`), so that no flag can instrument it. In
+//! every other build nothing calls it, and all functions here return zero.
 //!
 //! The counter is not atomic: only one thread of a run executes at a time (`simdisk::sched`). The
 //! same run gives the same number in every process.
 #![expect(unsafe_code, reason = "the callback and its memory are symbols")]
 
-use std::arch::global_asm;
-
 /// Size of the map. It covers code that is at most half as far before or behind the callback.
-const MAP_BYTES: usize = 256 << 20;
-
-global_asm!(
-    r#"
-    .bss
-    .p2align 12
-storm_edge_map:
-    .zero {bytes}
-    .p2align 6
-storm_edge_count:
-    .zero 64
-    .text
-    .p2align 5
-    .globl __sanitizer_cov_trace_pc
-__sanitizer_cov_trace_pc:
-    incq storm_edge_count(%rip)
-    movq (%rsp), %rax
-    leaq __sanitizer_cov_trace_pc(%rip), %rcx
-    subq %rcx, %rax
-    addq ${half}, %rax
-    # After a tail call this address is in the function's caller, perhaps in the C library.
-    cmpq ${bytes}, %rax
-    jae 1f
-    leaq storm_edge_map(%rip), %rcx
-    movb $1, (%rcx,%rax)
-1:  ret
-    .globl storm_edges_at
-storm_edges_at:
-    leaq storm_edge_count(%rip), %rax
-    ret
-    .globl storm_edge_map_at
-storm_edge_map_at:
-    leaq storm_edge_map(%rip), %rax
-    ret
-"#,
-    bytes = const MAP_BYTES,
-    half = const MAP_BYTES / 2,
-    options(att_syntax)
-);
+pub(crate) const MAP_BYTES: usize = 256 << 20;
 
 unsafe extern "C" {
     /// Address of the counter.

@@ -7,8 +7,10 @@
 //! - `coverage`, `planted`, `mutants`: the strength of the simulator itself.
 //! - `handbook`: the operator's handbook. `replay_page`: one run as a page.
 //! - `rehearse`: a user's own cluster in outages.
+//! - `arch`: what differs between x86-64 and aarch64.
 #![cfg(madsim)]
 
+mod arch;
 pub mod cli;
 pub mod coverage;
 mod edge_build;

@@ -18,6 +18,7 @@
     reason = "std has no safe API for seccomp, signal handlers and system calls"
 )]
 
+use crate::arch::{self, raw_syscall};
 use libc::{c_int, c_long, c_void, siginfo_t, sock_filter, sock_fprog, ucontext_t};
 use std::io;
 use std::sync::atomic::{AtomicI32, Ordering};
@@ -28,9 +29,8 @@ const MARK: &str = "fence: ";
 const STATUS: usize = 97;
 /// Longest path that is reported, in bytes.
 const PATH_LEN_MAX: usize = 256;
-/// `AUDIT_ARCH_X86_64` of linux/audit.h.
-const X86_64: u32 = 0xC000_003E;
 /// Numbers from here on are calls of the x32 ABI, a second set of numbers for the same calls.
+/// aarch64 has no calls in this range.
 const X32: u32 = 0x4000_0000;
 /// Offset of the system call number in the filter's input, in bytes.
 const NUMBER: u32 = 0;
@@ -39,21 +39,21 @@ const ARCH: u32 = 4;
 
 /// Calls that are forbidden with any arguments; with the index of the path argument.
 const FORBIDDEN_CALLS: [(c_long, &str, Option<usize>); 50] = [
-    (libc::SYS_creat, "creat", Some(0)),
+    (arch::SYS_creat, "creat", Some(0)),
     (libc::SYS_openat2, "openat2", Some(1)),
-    (libc::SYS_unlink, "unlink", Some(0)),
+    (arch::SYS_unlink, "unlink", Some(0)),
     (libc::SYS_unlinkat, "unlinkat", Some(1)),
-    (libc::SYS_rename, "rename", Some(0)),
+    (arch::SYS_rename, "rename", Some(0)),
     (libc::SYS_renameat, "renameat", Some(1)),
     (libc::SYS_renameat2, "renameat2", Some(1)),
-    (libc::SYS_mkdir, "mkdir", Some(0)),
+    (arch::SYS_mkdir, "mkdir", Some(0)),
     (libc::SYS_mkdirat, "mkdirat", Some(1)),
-    (libc::SYS_rmdir, "rmdir", Some(0)),
-    (libc::SYS_link, "link", Some(0)),
+    (arch::SYS_rmdir, "rmdir", Some(0)),
+    (arch::SYS_link, "link", Some(0)),
     (libc::SYS_linkat, "linkat", Some(1)),
-    (libc::SYS_symlink, "symlink", Some(1)),
+    (arch::SYS_symlink, "symlink", Some(1)),
     (libc::SYS_symlinkat, "symlinkat", Some(2)),
-    (libc::SYS_mknod, "mknod", Some(0)),
+    (arch::SYS_mknod, "mknod", Some(0)),
     (libc::SYS_mknodat, "mknodat", Some(1)),
     (libc::SYS_truncate, "truncate", Some(0)),
     (libc::SYS_ftruncate, "ftruncate", None),
@@ -67,16 +67,16 @@ const FORBIDDEN_CALLS: [(c_long, &str, Option<usize>); 50] = [
     (libc::SYS_syncfs, "syncfs", None),
     (libc::SYS_sync_file_range, "sync_file_range", None),
     (libc::SYS_flock, "flock", None),
-    (libc::SYS_chmod, "chmod", Some(0)),
+    (arch::SYS_chmod, "chmod", Some(0)),
     (libc::SYS_fchmod, "fchmod", None),
     (libc::SYS_fchmodat, "fchmodat", Some(1)),
-    (libc::SYS_chown, "chown", Some(0)),
-    (libc::SYS_lchown, "lchown", Some(0)),
+    (arch::SYS_chown, "chown", Some(0)),
+    (arch::SYS_lchown, "lchown", Some(0)),
     (libc::SYS_fchown, "fchown", None),
     (libc::SYS_fchownat, "fchownat", Some(1)),
-    (libc::SYS_utime, "utime", Some(0)),
-    (libc::SYS_utimes, "utimes", Some(0)),
-    (libc::SYS_futimesat, "futimesat", Some(1)),
+    (arch::SYS_utime, "utime", Some(0)),
+    (arch::SYS_utimes, "utimes", Some(0)),
+    (arch::SYS_futimesat, "futimesat", Some(1)),
     (libc::SYS_utimensat, "utimensat", Some(1)),
     (libc::SYS_setxattr, "setxattr", Some(0)),
     (libc::SYS_lsetxattr, "lsetxattr", Some(0)),
@@ -93,7 +93,7 @@ const FORBIDDEN_CALLS: [(c_long, &str, Option<usize>); 50] = [
 
 /// Calls that open a file, with the index of their flags: forbidden with a flag of [`WRITE_FLAGS`].
 const OPEN_CALLS: [(c_long, &str, usize); 2] =
-    [(libc::SYS_open, "open", 1), (libc::SYS_openat, "openat", 2)];
+    [(arch::SYS_open, "open", 1), (libc::SYS_openat, "openat", 2)];
 
 /// Flags with which opening a file can change it.
 const WRITE_FLAGS: c_int = libc::O_ACCMODE | libc::O_CREAT | libc::O_TRUNC;
@@ -178,7 +178,7 @@ fn program(pipe: c_int) -> Vec<sock_filter> {
     let equal = |number: c_long, yes, no| Step::Jump(libc::BPF_JEQ, number as u32, yes, no);
     let mut steps = vec![
         Step::Load(ARCH),
-        Step::Jump(libc::BPF_JEQ, X86_64, Skip(0), Trap),
+        Step::Jump(libc::BPF_JEQ, arch::AUDIT_ARCH, Skip(0), Trap),
         Step::Load(NUMBER),
         Step::Jump(libc::BPF_JGE, X32, Trap, Skip(0)),
     ];
@@ -261,12 +261,11 @@ extern "C" fn on_sigsys(_: c_int, _: *mut siginfo_t, context: *mut c_void) {
     // SAFETY: the kernel gives a signal handler a valid context. The path is a pointer that the
     // caller passed to the kernel, and is read up to its end.
     unsafe {
-        let registers = &(*context.cast::<ucontext_t>()).uc_mcontext.gregs;
-        let (name, path) = name_of(registers[libc::REG_RAX as usize]);
+        let (number, arguments) = arch::trapped_syscall(&*context.cast::<ucontext_t>());
+        let (name, path) = name_of(number);
         write_pipe(pipe, MARK.as_bytes());
         write_pipe(pipe, name.as_bytes());
-        let places = [libc::REG_RDI, libc::REG_RSI, libc::REG_RDX];
-        let path = path.map(|place| registers[places[place] as usize] as *const u8);
+        let path = path.map(|place| arguments[place] as *const u8);
         if let Some(path) = path.filter(|path| !path.is_null()) {
             let length = (0..PATH_LEN_MAX)
                 .take_while(|at| *path.add(*at) != 0)
@@ -283,21 +282,4 @@ extern "C" fn on_sigsys(_: c_int, _: *mut siginfo_t, context: *mut c_void) {
 unsafe fn write_pipe(pipe: usize, text: &[u8]) {
     // SAFETY: the bytes outlive the call.
     unsafe { raw_syscall(libc::SYS_write, pipe, text.as_ptr() as usize, text.len()) };
-}
-
-/// A system call without libc, whose functions the simulated disk has replaced.
-unsafe fn raw_syscall(number: c_long, a: usize, b: usize, c: usize) {
-    // SAFETY: the caller guarantees valid arguments; the kernel changes only rax, rcx and r11.
-    unsafe {
-        std::arch::asm!(
-            "syscall",
-            inlateout("rax") number => _,
-            in("rdi") a,
-            in("rsi") b,
-            in("rdx") c,
-            lateout("rcx") _,
-            lateout("r11") _,
-            options(nostack)
-        );
-    }
 }

@@ -12,6 +12,17 @@ fn an_edge_outside_the_map_does_not_count_as_unreached() {
     assert_eq!(is_reached(isize::MIN), None);
 }
 
+#[cfg(target_arch = "aarch64")]
+#[test]
+fn calls_are_found_by_their_target() {
+    // `nop`, `bl 0x1000`, `bl 0x3000`, and `b 0x1000`, which is not a call.
+    let words = [0xd503_201f_u32, 0x97ff_fbff, 0x9400_03fe, 0x17ff_fbfd];
+    let code = words.map(u32::to_le_bytes).concat();
+    assert_eq!(calls(&code, 0x2000, 0x1000).collect::<Vec<_>>(), [0x2008]);
+    assert_eq!(calls(&code, 0x2000, 0x3000).collect::<Vec<_>>(), [0x200c]);
+}
+
+#[cfg(target_arch = "x86_64")]
 #[test]
 fn calls_are_found_by_their_target() {
     // A call of 0x1000 that ends at 0x2006, and one of the function behind it.

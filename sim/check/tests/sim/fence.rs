@@ -73,6 +73,7 @@ fn raw_unlink(path: &str) -> std::io::Result<()> {
     let path = std::ffi::CString::new(path).unwrap();
     // SAFETY: the path ends with a NUL and outlives the call; the kernel changes only rax, rcx and
     // r11.
+    #[cfg(target_arch = "x86_64")]
     unsafe {
         std::arch::asm!(
             "syscall",
@@ -80,6 +81,17 @@ fn raw_unlink(path: &str) -> std::io::Result<()> {
             in("rdi") path.as_ptr(),
             lateout("rcx") _,
             lateout("r11") _,
+        );
+    }
+    // SAFETY: as above; the kernel changes only x0.
+    #[cfg(target_arch = "aarch64")]
+    unsafe {
+        std::arch::asm!(
+            "svc 0",
+            in("x8") libc::SYS_unlinkat,
+            inlateout("x0") i64::from(libc::AT_FDCWD) => _,
+            in("x1") path.as_ptr(),
+            in("x2") 0_usize,
         );
     }
     Ok(())
