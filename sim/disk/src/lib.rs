@@ -1,7 +1,7 @@
 //! A simulated disk under unmodified `std::fs`, fjall, lsm-tree and tempfile.
 //!
-//! The binary that links this crate has its libc file functions replaced (x86-64 Linux, glibc,
-//! dynamic). Paths below `/simdisk/<node>/` refer to an in-memory disk, one per node, that can lose
+//! The binary that links this crate has its libc file functions replaced (Linux, dynamically linked
+//! glibc). Paths below `/simdisk/<node>/` refer to an in-memory disk, one per node, that can lose
 //! power, tear pages, fail, fill up, corrupt data and stall. Its behaviour is determined by a seed.
 //! All other paths go to the kernel. Link the crate only into the simulation binary: it replaces
 //! `read` and `close` for the whole process.
@@ -18,6 +18,7 @@
 //! - `sched`: simulated threads; `pump`: the task that runs them
 //! - `calls`: the semantics of each file call
 //! - `real`, `shim`, `shim_file`, `shim_name`, `thread`: the libc overrides
+//! - `old_glibc`: substitutes for real functions that `dlsym` does not find before glibc 2.36
 //! - `handle`: the API for the simulator
 //!
 //! # Rules for the simulator
@@ -56,6 +57,7 @@ mod file;
 mod handle;
 mod hash;
 mod names;
+mod old_glibc;
 mod page;
 mod pump;
 mod real;

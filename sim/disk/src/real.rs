@@ -25,6 +25,7 @@ pub(crate) use real;
 pub(crate) fn find(name: &str) -> usize {
     // SAFETY: `name` ends with NUL; RTLD_NEXT is a valid pseudo handle.
     let at = unsafe { libc::dlsym(libc::RTLD_NEXT, name.as_ptr().cast()) } as usize;
+    let at = crate::old_glibc::substitute(name, at);
     if at == 0 {
         crate::world::abort_with(&format!("libc has no {name}"));
     }
