@@ -55,6 +55,17 @@ jobs:
       - run: rustup toolchain install
       - run: ci/nightly ${{ matrix.check }}
 
+  # The tests on aarch64. The simulator needs a real machine: qemu-user has no seccomp filters.
+  arm:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install
+      - run: ci/test
+
   build:
     runs-on: ubuntu-24.04
     timeout-minutes: 60

@@ -13,9 +13,14 @@ env:
 
 jobs:
   package:
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        include:
+          - { arch: x86_64, runner: ubuntu-24.04 }
+          - { arch: aarch64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 150
-    # Programs that are built on Debian 12 run with glibc 2.34. For the options, see nightly.yml.
+    # The image gets the libraries of this container. For the options, see nightly.yml.
     container:
       image: rust:1-bookworm
       options: --privileged --cgroupns=host --init --shm-size=2g
@@ -36,10 +41,10 @@ jobs:
           grep -Fx "version = \"$version\"" Cargo.toml
           cargo run --locked -p ci --example messages | diff "ci/releases/$version/messages.txt" -
       - run: ci/nightly package-test
-      - run: SEAWORTHY=target/dist/seaworthy ci/nightly image-test
+      - run: SEAWORTHY=target/packaging/${{ matrix.arch }}/seaworthy ci/nightly image-test
       - uses: actions/upload-artifact@v7
         with:
-          name: package
+          name: package-${{ matrix.arch }}
           path: target/package
           if-no-files-found: error
           overwrite: true
@@ -57,9 +62,17 @@ jobs:
     steps:
       - uses: actions/download-artifact@v8
         with:
-          name: package
-      - run: sha256sum --check SHA256SUMS
-      - run: |
+          pattern: package-*
+      - name: Merge the architectures
+        run: |
+          mkdir release
+          for directory in package-*; do cp "$directory"/* release; done
+          # Files that both have must be identical, or the check fails for one of their two lines.
+          sort --key=2 package-*/SHA256SUMS | uniq > release/SHA256SUMS
+          cd release
+          sha256sum --check SHA256SUMS
+      - working-directory: release
+        run: |
           url=$GITHUB_SERVER_URL/$GH_REPO/releases/download/$GITHUB_REF_NAME
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file - ./* <<END
           [What has changed]($GITHUB_SERVER_URL/$GH_REPO/blob/$GITHUB_REF_NAME/CHANGELOG.md). To install or upgrade:

@@ -8,7 +8,8 @@
 #          files that were damaged, but not files that somebody exchanged together with their hashes
 #
 # On Debian and its relatives it installs the package, elsewhere the same files. It changes no file
-# in /etc/seaworthy that exists, and starts nothing that did not run.
+# in /etc/seaworthy that exists, and starts nothing that did not run. A first installation also
+# gets the tools that a worker needs from the distribution, if they are missing.
 set -eu
 
 die() {
@@ -35,7 +36,7 @@ install_archive() {
     mkdir root
     tar --extract --gzip --file "$1" --directory root --no-same-owner
     root/usr/bin/seaworthy version >/dev/null ||
-        die "the program does not run on this machine: it needs glibc 2.34 or newer; nothing was installed"
+        die "the binary does not run on this machine: it needs glibc 2.28 or newer; nothing was installed"
     if [ -e root/usr/bin/storm ] && [ -e /usr/bin/storm ] && [ ! -d /usr/share/seaworthy ]; then
         die "/usr/bin/storm is another program: move it away; nothing was installed"
     fi
@@ -54,6 +55,37 @@ install_archive() {
         systemctl try-restart seaworthy-manager.service seaworthy-worker.service seaworthy-archive.service \
             seaworthy-witness.service
     fi
+}
+
+# Installs one package: a name from the distribution, or a file.
+install_package() {
+    if command -v apt-get >/dev/null; then
+        # Without recommended packages, which this machine may be unable to download, and without
+        # questions about changed configuration files.
+        set -- install --yes --no-install-recommends -o Dpkg::Options::=--force-confold "$1"
+        # A fresh image has no package lists.
+        apt-get "$@" || { apt-get update && apt-get "$@"; }
+    elif command -v dnf >/dev/null; then
+        dnf install --assumeyes "$1"
+    elif command -v zypper >/dev/null; then
+        zypper --non-interactive install "$1"
+    else
+        return 1
+    fi
+}
+
+# need PURPOSE COMMANDS PACKAGES: unless one of the commands exists, installs the first of the
+# packages that is available. A failure is only a warning, because the machine may be offline.
+need() {
+    for command in $2; do
+        if PATH=$PATH:/usr/sbin:/sbin:/usr/libexec/catatonit:/usr/libexec/podman command -v "$command" >/dev/null; then
+            return 0
+        fi
+    done
+    for package in $3; do
+        if install_package "$package"; then return 0; fi
+    done
+    echo "install.sh: warning: cannot install ${3%% *}; a worker needs it for $1" >&2
 }
 
 [ $# -ge 1 ] || die "usage: install.sh SOURCE [SHA256]; SOURCE is a directory or a URL"
@@ -91,19 +123,20 @@ grep -F -- " $file" SHA256SUMS | sha256sum --check --quiet ||
 is_upgrade=false
 [ ! -e /usr/bin/seaworthy ] || is_upgrade=true
 case $file in
-    # Without recommended packages, which this machine may be unable to download, and without
-    # questions about changed configuration files.
-    *.deb) apt-get install --yes --no-install-recommends -o Dpkg::Options::=--force-confold "./$file" ;;
+    *.deb) install_package "./$file" ;;
     *) install_archive "$file" ;;
 esac
 if $is_upgrade; then
     echo "Upgraded to $(seaworthy version). Running nodes were restarted."
 else
+    need containers "crun runc" "crun runc"
+    need "container networks" ip "iproute2 iproute"
+    need "container networks" nft nftables
+    need "containers with an init process" "catatonit tini-static docker-init" "catatonit tini"
+    need "replicated volumes" mkfs.ext4 e2fsprogs
     echo "Installed $(seaworthy version). Next, on the first machine of a cluster:"
     echo "  sudo seaworthy init --systemd"
-    if [ "$(uname -m)" = x86_64 ]; then
-        example=/usr/share/seaworthy/example
-        echo "Or first see what outages do to an example, without a cluster:"
-        echo "  storm rehearse $example/compose.yaml --machines $example/machines.toml"
-    fi
+    example=/usr/share/seaworthy/example
+    echo "Or first see what outages do to an example, without a cluster:"
+    echo "  storm rehearse $example/compose.yaml --machines $example/machines.toml"
 fi
