@@ -21,6 +21,18 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
+// The simulator replaces glibc's functions, installs a seccomp filter, and has some assembly. This
+// crate has no dependencies, so the error appears at once.
+#[cfg(not(all(
+    target_os = "linux",
+    target_env = "gnu",
+    any(target_arch = "x86_64", target_arch = "aarch64")
+)))]
+compile_error!(
+    "The simulator needs Linux with glibc on x86-64 or aarch64. On macOS, Windows or Alpine, use \
+     the dev container (.devcontainer/README.md) or a Linux VM."
+);
+
 /// Flags that turn a build into a simulation.
 const CFG: [&str; 2] = ["--cfg", "madsim"];
 
