@@ -1,10 +1,10 @@
 //! Sends many requests with a few clients, each with one connection and one request in flight.
 
 use crate::connection::{Dialer, ManagerConnection, kind_of};
-use bench::report::Tally;
 use api_types::CallParts;
 use base::error::{self, Code};
 use base::sync::lock;
+use bench::report::Tally;
 use client::remote::Error;
 use client::{Attempts, Retry};
 use futures::future::join_all;

@@ -8,8 +8,6 @@ use crate::connection::Dialer;
 use crate::report::{Report, Row};
 use crate::worker::{LABEL, Worker};
 use crate::worker_pool::{Progress, WorkerPool};
-use bench::cost::{Cost, Costs};
-use bench::report::Tally;
 use api_types::header::ConsistencyName;
 use api_types::operations::{
     CreateService, CreateToken, ListNodes, ListServices, PutService, RemoveNode, RemoveService,
@@ -19,6 +17,8 @@ use api_types::params::{CONSISTENCY, FORCE, NAME_PREFIX, NODE, SERVICE, TOKEN};
 use api_types::tokens::TokenRequest;
 use api_types::{Call, CallParts};
 use base::error::Code;
+use bench::cost::{Cost, Costs};
+use bench::report::Tally;
 use client::remote::{Error, Remote, address};
 use rand_core::RngCore;
 use rt::{Env, Instant, TaskGroup};

@@ -1,9 +1,9 @@
 //! State shared by all mock workers: their identity and their counts.
 
 use crate::connection::kind_of;
-use bench::report::Tally;
 use base::error::Error;
 use base::sync::lock;
+use bench::report::Tally;
 use rt::Instant;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
