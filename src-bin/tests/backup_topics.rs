@@ -310,11 +310,7 @@ fn a_topic_and_a_partition_are_restored_into_the_running_cluster() {
 
     let report = json!({ "age_ms": 90_000, "lag_ms_max": 60_000 }).to_string();
     ask_leader(&servers, "PUT", "/v1/backup/archive", &report);
-    let lags = || {
-        run(&servers, "cluster health")
-            .1
-            .contains("topic archive")
-    };
+    let lags = || run(&servers, "cluster health").1.contains("topic archive");
     until(WAIT_TIMEOUT, "a warning", || lags().then_some(()));
     succeed(&servers, "backup archive --forget");
     until(WAIT_TIMEOUT, "no warning", || (!lags()).then_some(()));

@@ -145,7 +145,8 @@ async fn faults_without_repair(run: &Run, spare: &str) -> Result<String, Failure
     let victim = run.pick(&[leader, follower]);
     run.end_process(&victim, Crash::PowerLoss).await;
     run.pause(LONG_MS).await;
-    let is_blocked = || Some(()).filter(|()| has_event(run, "repair.blocked", "upgrade is in progress"));
+    let is_blocked =
+        || Some(()).filter(|()| has_event(run, "repair.blocked", "upgrade is in progress"));
     run.wait_for("the reason why the repair waits", is_blocked)
         .await?;
     run.succeed("cluster repair").await?;

@@ -584,7 +584,11 @@ fn probe_of(event: &Event) -> Option<&'static str> {
         Event::Recovered { detail } if detail.starts_with("torn") => {
             "a torn log tail was truncated"
         }
-        Event::Recovered { detail } if detail.contains("corrupt") || detail.contains("damaged-") => "a damaged log was set aside",
+        Event::Recovered { detail }
+            if detail.contains("corrupt") || detail.contains("damaged-") =>
+        {
+            "a damaged log was set aside"
+        }
         Event::Truncated { .. } => "entries of an old leader were replaced",
         Event::SnapshotTaken { .. } => "a snapshot was taken",
         Event::SnapshotInstalled { .. } => "a snapshot was installed from a peer",

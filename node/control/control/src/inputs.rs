@@ -6,16 +6,16 @@
 //! campaigns against a healthy leader. Appends are refused only if the log in memory becomes too
 //! long.
 
+use crate::event_loop::EventLoop;
 use crate::group::control_state::ControlState;
 use crate::group::{ControlResult, ReadsDone};
-use crate::event_loop::EventLoop;
 use base::types::CONTROL_GROUP;
-use manager_api::Request;
 use host::TaskResult;
 use host::applier::Batch;
 use host::groups::GroupRequest;
 use host::limits::stall::{Pace, SLOW};
 use host::log_writer::{WriteResult, write_ended};
+use manager_api::Request;
 use tokio::sync::watch;
 use transport::Inbound;
 

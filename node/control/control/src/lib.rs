@@ -11,9 +11,9 @@
 //! majority, but each member's incarnation must be known, because the protection against lost disks
 //! depends on it.)
 
-mod group;
 mod event_loop;
 pub mod forwarded;
+mod group;
 mod inputs;
 pub mod startup;
 #[cfg(any(test, feature = "testing"))]
@@ -26,13 +26,13 @@ pub use group::control_state;
 use base::config::{Config, is_unspecified_address};
 use base::knobs::Knobs;
 use base::types::{ClusterId, Incarnation, Index, NodeId, Revision, Role, Term};
-use manager_api::security::certificates::Issuer;
-use manager_api::publisher::Publisher;
-use manager_api::security::vault::Vault;
-use manager_api::{Condition, Handle, QueuedCall, Request, Status};
 use host::groups::GroupRequest;
 use host::{Ended, Groups, datadir};
 use identity::Peer;
+use manager_api::publisher::Publisher;
+use manager_api::security::certificates::Issuer;
+use manager_api::security::vault::Vault;
+use manager_api::{Condition, Handle, QueuedCall, Request, Status};
 use rt::net::Listener;
 use rt::{Env, TaskGroup};
 use startup::join_certificate::{self, JoinIssuer};

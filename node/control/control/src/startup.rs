@@ -19,7 +19,6 @@ use base::files::sync_dir;
 use base::member::Member;
 use base::types::{CONTROL_GROUP, ClusterOrigin, Incarnation, Index, Term};
 use bootstrap::{ClusterIdentity, find_cluster};
-use manager_api::Request;
 use host::BOOTSTRAP_POSITION;
 use host::datadir::{
     DataLoss, Dirs, FORMAT, IdentityFile, Volumes, abandon_member_data, check_format, check_layout,
@@ -31,6 +30,7 @@ use host::log_writer::{founding_records, wal_options};
 use host::recovered_log::{
     ControlLog, continues_snapshot, is_whole, lacks_snapshot, last_index, term_at,
 };
+use manager_api::Request;
 use prost::Message;
 use raft::eraftpb::ConfState;
 use rand_core::RngCore;

@@ -4,9 +4,9 @@
 use super::{Prepared, Setup, prepare};
 use base::config::Config;
 use base::knobs::Knobs;
-use manager_api::Handle;
 use host::{Ended, Groups};
 use kv::command::Put;
+use manager_api::Handle;
 use rt::{Env, TaskGroup};
 use state::command::{Command, Op};
 use telemetry::Metrics;

@@ -86,7 +86,8 @@ impl Handle {
             Consistency::Bounded { max_age } => age.is_some_and(|age| age <= max_age),
             Consistency::Local => true,
         };
-        let hint = "read from the primary, or allow stale reads with consistency `bounded` or `local`";
+        let hint =
+            "read from the primary, or allow stale reads with consistency `bounded` or `local`";
         if !is_allowed {
             return Err(Error::new(Code::TooStale, reason).hint(hint));
         }
@@ -182,7 +183,8 @@ impl Handle {
         let (vault, version) = (self.vault()?, secret.newest());
         let pair = vault.pair().await?;
         let key = vault.data_key(&pair, cluster, self.status.borrow().id);
-        let value = crate::security::vault::open_value(cluster, &key.ok_or_else(no_share)?, name, version);
+        let value =
+            crate::security::vault::open_value(cluster, &key.ok_or_else(no_share)?, name, version);
         Ok(value.map(|value| (version, value)))
     }
 

@@ -96,7 +96,8 @@ pub fn restart(view: &dyn View, new: Restart) -> Result<Restarted, Error> {
     let (former, gaps) = (members(view)?, new.gaps);
     let mut batch = Batch::new(view)?;
     if batch.meta.phase().is_installing() {
-        let why = "this backup was taken while the standby was replacing its keys: use another backup";
+        let why =
+            "this backup was taken while the standby was replacing its keys: use another backup";
         return Err(Error::corrupt(why));
     }
     if batch.meta.site.is_some() {

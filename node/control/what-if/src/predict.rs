@@ -207,9 +207,12 @@ fn add_services(answer: &mut WhatIfAnswer, input: &Input, faults: &Faults<'_>, a
                     "a task of a global service does not move".to_owned()
                 }
                 _ if !has_managers => "the managers have no quorum".to_owned(),
-                _ if spec.schedule.is_some() => "the job runs again at its next scheduled time".to_owned(),
+                _ if spec.schedule.is_some() => {
+                    "the job runs again at its next scheduled time".to_owned()
+                }
                 _ if places.contains_key(&slot) && pending(&after.view, service.id).is_some() => {
-                    "it keeps running and the drain waits: a replacement cannot be scheduled".to_owned()
+                    "it keeps running and the drain waits: a replacement cannot be scheduled"
+                        .to_owned()
                 }
                 Some(task) => words::shortened(&explainer.explain(task).summary),
                 None => "its slot waits for another task, or for a rollout".to_owned(),
@@ -270,7 +273,10 @@ fn service_effect(
             "Already down, until a task starts",
         )
     } else if forecast.interrupted.contains(&id) {
-        (ServiceOutage::UntilReplaced, "Down until a replacement is running")
+        (
+            ServiceOutage::UntilReplaced,
+            "Down until a replacement is running",
+        )
     } else if is_split(service) && after < before {
         (
             ServiceOutage::UntilRepaired,

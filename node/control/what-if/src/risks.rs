@@ -24,9 +24,12 @@ pub fn risks(input: &Input) -> RisksAnswer {
         }
     }
     if !machines.has_zones && machines.all.len() > 1 {
-        answer.notes.push("Zone failures were not checked, because there are fewer than two \
+        answer.notes.push(
+            "Zone failures were not checked, because there are fewer than two \
                            zones. Label racks or rooms with `seaworthy node label NODE \
-                           zone=NAME`.".to_owned());
+                           zone=NAME`."
+                .to_owned(),
+        );
     }
     let groups = Groups {
         input,

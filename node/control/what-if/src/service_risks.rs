@@ -19,8 +19,7 @@ use scheduler::{ClusterView, Explainer, Reason};
 use service::{Spec, State};
 use std::collections::{BTreeMap, BTreeSet};
 
-const LEASE_ADVICE: &str =
-    "Its leases expire when the managers lose quorum: fix that risk first.";
+const LEASE_ADVICE: &str = "Its leases expire when the managers lose quorum: fix that risk first.";
 
 /// Adds the risks of services, and notes about them. `of_managers` are the domains without which
 /// the managers have no majority.
@@ -223,8 +222,10 @@ fn try_domains<'a>(
         let mut after = settled.clone();
         after.change_workers(&nodes.workers, |worker| worker.status = Status::Down);
         if !after.settle(HORIZON_MS, &mut work) {
-            notes.push(format!("The scheduler reached its work limit at {domain}. The list is \
-                                complete, but may not show whether tasks are replaced."));
+            notes.push(format!(
+                "The scheduler reached its work limit at {domain}. The list is \
+                                complete, but may not show whether tasks are replaced."
+            ));
             break;
         }
         let mut explainer = None;
@@ -363,7 +364,9 @@ impl<'a> Trial<'a> {
                 "It needs a task outside {domain}. {} Then check again.",
                 self.obstacle(id, new, domain)
             ),
-            None => "Some of its tasks cannot be scheduled. Add a worker, then check again.".to_owned(),
+            None => {
+                "Some of its tasks cannot be scheduled. Add a worker, then check again.".to_owned()
+            }
         };
         (advice, Vec::new())
     }
@@ -388,10 +391,15 @@ impl<'a> Trial<'a> {
         let name = &worker.name;
         match need.fits(view, &self.usage, worker, 2) {
             Err(Reason::Constraint(rule)) => unverified(&Remedy::Worker(vec![rule]), spec),
-            Err(Reason::VolumeElsewhere { volume, .. }) => format!("Move a volume there: `seaworthy volume move {volume} {name}`."),
-            Err(reason) => format!("No worker there can run one ({name}: {reason}). Fix that, or add a worker."),
+            Err(Reason::VolumeElsewhere { volume, .. }) => {
+                format!("Move a volume there: `seaworthy volume move {volume} {name}`.")
+            }
+            Err(reason) => format!(
+                "No worker there can run one ({name}: {reason}). Fix that, or add a worker."
+            ),
             Ok(()) => "Give each worker a `zone` label, and check whether the service has \
-                       failed there or shares a path with another service.".to_owned(),
+                       failed there or shares a path with another service."
+                .to_owned(),
         }
     }
 }

@@ -460,12 +460,7 @@ fn failing_tasks_are_no_copies() {
         spec.mode = Mode::Global;
         spec.placement.constraints = vec!["node.name == gone".into()];
     });
-    assert!(
-        input
-            .risk("service/agent")
-            .effect
-            .starts_with("Right now")
-    );
+    assert!(input.risk("service/agent").effect.starts_with("Right now"));
 }
 
 #[test]

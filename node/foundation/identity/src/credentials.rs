@@ -41,7 +41,8 @@ impl Credentials {
             return Err(wrong("the certificate is for another key"));
         }
         let identity = certificate.identity();
-        let identity = identity.ok_or_else(|| wrong("the certificate does not identify a node or user"))?;
+        let identity =
+            identity.ok_or_else(|| wrong("the certificate does not identify a node or user"))?;
         if identity.cluster != trust.cluster {
             return Err(wrong("the certificate is for another cluster"));
         }

@@ -85,7 +85,8 @@ impl Peer {
         let identity = certificate
             .identity()
             .filter(|_| !certificate.is_authority());
-        let identity = identity.ok_or_else(|| malformed("it does not identify a node or user".to_owned()))?;
+        let identity =
+            identity.ok_or_else(|| malformed("it does not identify a node or user".to_owned()))?;
         Ok(Peer {
             identity: identity.clone(),
             certificate,

@@ -137,11 +137,7 @@ impl Port {
             table.evict_oldest(victim);
             if table.refused.is_power_of_two() {
                 let port = self.0.name;
-                tracing::warn!(
-                    port,
-                    from = victim,
-                    "too many unauthenticated connections"
-                );
+                tracing::warn!(port, from = victim, "too many unauthenticated connections");
             }
         }
         let (id, evicted) = (table.next_id, CancellationToken::new());

@@ -19,7 +19,8 @@ use tokio_rustls::TlsConnector;
 
 /// How often the files are read, to notice their renewal.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
-const USABLE: &str = "it must be an X.509 v3 certificate with a matching RSA, P-256, P-384 or Ed25519 key";
+const USABLE: &str =
+    "it must be an X.509 v3 certificate with a matching RSA, P-256, P-384 or Ed25519 key";
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct PemFile {
@@ -86,7 +87,9 @@ async fn reload(tls: Tls, thread: IoThread, settings: ClientTls, files: PemFiles
                 tls.0.client_rules.send_replace(rules);
                 tracing::info!("reloaded the client_tls files");
             }
-            Err(why) => tracing::warn!("cannot reload the client_tls files; keeping the previous ones: {why}"),
+            Err(why) => tracing::warn!(
+                "cannot reload the client_tls files; keeping the previous ones: {why}"
+            ),
         }
     }
 }

@@ -17,14 +17,14 @@ use bytes::Bytes;
 use manager_api::publisher::Publisher;
 use state::{ClusterState, MemberChange};
 
-use manager_api::testing::status;
-use manager_api::{Handle, LogEntries, ReadFreshness, Request, Status};
 use identity::{Authority, Credentials, Identity, Peer, PrivateKey, SigningRequest, Subject};
 use kv::WatchBatch;
 use kv::command::{
     Delete, DeleteDone, Get, GetDone, KeyEvent, KeyValue, LeaseDone, Put, PutDone, Refused, Step,
     StepDone, Txn, TxnDone, TxnStep,
 };
+use manager_api::testing::status;
+use manager_api::{Handle, LogEntries, ReadFreshness, Request, Status};
 use rt::{Env, Rngs, Stream, TaskGroup};
 use secrets::seal::DataKey;
 use state::command::{

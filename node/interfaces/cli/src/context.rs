@@ -191,7 +191,9 @@ impl Context {
             raw_terminal: || Err(io::ErrorKind::Unsupported.into()),
             registries: None,
             builder: |_| Box::pin(async { Err(no_host()) }),
-            storage: Box::new(|_, _, _| Err("backup storage is not available in this build".to_owned())),
+            storage: Box::new(|_, _, _| {
+                Err("backup storage is not available in this build".to_owned())
+            }),
             host: Box::new(|_| Box::pin(async { Err(no_host()) })),
         }
     }

@@ -9,11 +9,11 @@ use crate::{Call, Node};
 use access::AuthMode;
 use base::types::Consistency;
 use bytes::Bytes;
-use manager_api::Checked;
 use http::HeaderMap;
 use identity::rights::{Kind, Object, Right, Role, prefix_of_keys};
 use identity::{Grants, Needed, admin_key, api_key};
 use kv::Access;
+use manager_api::Checked;
 use rt::budget::Account;
 use rt::serve::Connection;
 use std::sync::Arc;
@@ -121,7 +121,8 @@ impl Node {
         }
         let reading = self.handle.read_cluster(Consistency::Linearizable, None);
         reading.await.map(drop).map_err(|error| {
-            let message = format!("etcdserver: this manager may not have the latest API keys: {error}");
+            let message =
+                format!("etcdserver: this manager may not have the latest API keys: {error}");
             Status::new(Code::Unavailable, message)
         })
     }

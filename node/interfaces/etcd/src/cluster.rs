@@ -14,8 +14,8 @@ use access::AuthMode;
 use base::error;
 use base::types::{Consistency, NodeId, Role};
 use bytes::Bytes;
-use manager_api::{Condition, MemberStatus};
 use kv::command::Get;
+use manager_api::{Condition, MemberStatus};
 use state::MemberChange;
 use state::cluster::audit::AuditEntry;
 use std::time::Duration;
@@ -186,7 +186,8 @@ pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
     let alarms: Vec<AlarmMember> = status.read_only.then_some(no_space).into_iter().collect();
     let is_get = request.action == AlarmAction::Get as i32;
     if request.action == AlarmAction::Activate as i32 || !is_get && !alarms.is_empty() {
-        let message = "etcdserver: alarms clear automatically once their cause is resolved: free disk space";
+        let message =
+            "etcdserver: alarms clear automatically once their cause is resolved: free disk space";
         return Err(Status::new(Code::FailedPrecondition, message));
     }
     Ok(AlarmResponse {

@@ -14,9 +14,9 @@ use crate::txn::{is_serializable, txn_command, txn_response};
 use base::config::Limits;
 use base::types::Consistency;
 use bytes::Bytes;
-use manager_api::ReadFreshness;
 use kv::command::{Compact, Delete, Get, GetDone, Put, Selection, Target};
 use kv::{Access, command};
+use manager_api::ReadFreshness;
 use state::command::{Done, Nothing, Op};
 
 pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {

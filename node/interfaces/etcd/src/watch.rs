@@ -20,9 +20,9 @@ use crate::status::{NO_LEADER, PERMISSION_DENIED, STOPPED, Status, TOO_MANY_REQU
 use base::error::{Code, Error};
 use base::types::Revision;
 use bytes::Bytes;
+use kv::{Access, HistoryQuery, PREVIOUS_BYTES_MAX};
 use manager_api::Condition;
 use manager_api::watches::Subscription;
-use kv::{Access, HistoryQuery, PREVIOUS_BYTES_MAX};
 use prost::Message;
 use rt::budget::{Purpose, Reservation};
 use rt::clock::Deadline;

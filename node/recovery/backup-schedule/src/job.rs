@@ -5,9 +5,9 @@ use crate::{Setup, StorageOpener};
 use access::AuthMode;
 use base::config::TokenText;
 use client::remote::Remote;
+use identity::admin_key;
 use manager_api::security::certificates::Issuer;
 use manager_api::{Handle, manager_addresses};
-use identity::admin_key;
 use rt::TaskGroup;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,7 +55,8 @@ impl Jobs {
         F: Future<Output = Result<T, String>> + Send + 'static,
     {
         let permit = Arc::clone(&self.permits).try_acquire_owned();
-        let permit = permit.map_err(|_| "earlier storage requests are still hanging: check the mounts")?;
+        let permit =
+            permit.map_err(|_| "earlier storage requests are still hanging: check the mounts")?;
         let tasks = TaskGroup::new(self.setup.env.spawner.on_new_thread("backup"));
         let working = Box::pin(work(Job {
             setup: self.setup.clone(),

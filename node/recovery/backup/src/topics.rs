@@ -302,7 +302,9 @@ impl<'a> PartitionWriter<'a> {
         let content = streams::iter([Ok(object.clone())]);
         self.storage.put(&name, content.boxed()).await?;
         if self.storage.read(&name, 0..bytes).await? != object {
-            let why = format!("the data of {name} read back from the storage differs from the data written");
+            let why = format!(
+                "the data of {name} read back from the storage differs from the data written"
+            );
             return Err(self.stored.damaged(self.backup, why));
         }
         self.stored.objects += 1;

@@ -125,7 +125,9 @@ impl<'a> VolumeObjects<'a> {
             .put(&name, stream::iter([Ok(object.clone())]).boxed())
             .await?;
         if self.storage.read(&name, 0..length as u64).await? != object {
-            return Err(self.damaged("the data read back from the storage differs from the data written"));
+            return Err(
+                self.damaged("the data read back from the storage differs from the data written")
+            );
         }
         self.count(&object);
         Ok(())

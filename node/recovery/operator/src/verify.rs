@@ -377,8 +377,7 @@ impl Comparison {
                     self.damaged.insert(name.to_owned(), damage);
                 }
                 Err(why) => {
-                    let why =
-                        format!("{why}; if it has exited, check its log for corruption");
+                    let why = format!("{why}; if it has exited, check its log for corruption");
                     self.not_verified.insert(name.to_owned(), Other(why));
                 }
             };
@@ -424,7 +423,8 @@ impl Comparison {
             )
         } else {
             "no majority agrees: remove nothing, and back up each replica with `seaworthy backup \
-             create --node NAME`".to_owned()
+             create --node NAME`"
+                .to_owned()
         };
         let largest = largest.join(", ");
         Some(format!("{others} DIFFERS from {largest}\n    {advice}"))

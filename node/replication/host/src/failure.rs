@@ -24,10 +24,13 @@ pub fn failure_error(failure: Failure, leader: Option<Leader>) -> Error {
                 .leader(leader)
                 .hint("run `seaworthy cluster members`, and do not stop any member before it shows the change")
         }
-        Failure::TimedOut => Error::new(Code::Timeout, "the command timed out waiting for a quorum")
-            .with_unknown_outcome()
-            .leader(leader)
-            .hint("the command may still be executed; read before you send it again, or use a session"),
+        Failure::TimedOut => Error::new(
+            Code::Timeout,
+            "the command timed out waiting for a quorum",
+        )
+        .with_unknown_outcome()
+        .leader(leader)
+        .hint("the command may still be executed; read before you send it again, or use a session"),
         Failure::Ended => {
             Error::new(Code::ShuttingDown, "this node is stopping").with_unknown_outcome()
         }

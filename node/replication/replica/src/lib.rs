@@ -14,6 +14,6 @@ pub mod state_machine;
 pub mod testing;
 
 pub use replica::{
-    Response, DiskReport, Effect, Failure, Input, NotTaken, Notice, RemovedBefore, Replica,
-    RequestId, Setup, SnapshotDemand, Write,
+    DiskReport, Effect, Failure, Input, NotTaken, Notice, RemovedBefore, Replica, RequestId,
+    Response, Setup, SnapshotDemand, Write,
 };

@@ -18,7 +18,7 @@ use super::scan::{BatchLocation, Position, Scan, scan};
 use super::sector::{SECTOR, Sector, classify};
 use super::segment::{self, Prepared, Segment, TEMPORARY_SUFFIX};
 use super::tail::{SkippedEntry, Tail};
-use super::{Corruption, CorruptLog, Error, Options, RecoveryStatus, Wal};
+use super::{CorruptLog, Corruption, Error, Options, RecoveryStatus, Wal};
 use base::types::{GroupId, Index};
 use std::collections::VecDeque;
 use std::collections::btree_map::{BTreeMap, Entry};

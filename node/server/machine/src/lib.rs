@@ -203,8 +203,7 @@ impl<'a> Setup<'a> {
             self.host.start(TokenRole::Manager, &record)?;
         }
         self.host.start(TokenRole::Worker, &record)?;
-        self.host
-            .say(&format!("{} has restarted.", record.name));
+        self.host.say(&format!("{} has restarted.", record.name));
         self.host
             .say("To add a machine, run on a manager: seaworthy cluster invite");
         Ok(record)
@@ -456,7 +455,9 @@ impl<'a> Setup<'a> {
             silence_max: REQUEST_TIMEOUT / 3,
             api_key: Some(login.key.clone()),
             authority: login.authority,
-            no_response_hint: Some("check that this manager is running, and that no firewall blocks this machine"),
+            no_response_hint: Some(
+                "check that this manager is running, and that no firewall blocks this machine",
+            ),
             ..client::Options::default()
         };
         Remote::new(&self.env, &self.tasks, endpoints, options)

@@ -28,7 +28,10 @@ pub(super) fn choose_address(
 
 pub(super) fn unknown_address() -> Error {
     let message = "cannot determine this machine's advertised address";
-    Error::usage(message, "pass --address with one of the addresses from `ip address`")
+    Error::usage(
+        message,
+        "pass --address with one of the addresses from `ip address`",
+    )
 }
 
 /// Why the nodes cannot listen on their ports, each with the remedy.

@@ -2,9 +2,9 @@
 
 use access::{AccessSettings, AuthMode};
 use base::types::Consistency;
+use identity::ApiKey;
 use manager_api::Handle;
 use manager_api::security::builtin::Builtin;
-use identity::ApiKey;
 use rt::Stream;
 use rt::net::BoxFuture;
 use std::sync::Arc;

@@ -16,11 +16,11 @@ use base::knobs::Knobs;
 use base::types::Consistency;
 use broker::ClusterBroker;
 use control::{Prepared, Setup};
-use manager_api::backup::SnapshotReader;
-use manager_api::{Condition, Handle, Status};
 pub use host::Ended;
 use host::Groups;
 use kafka::server::{Context, Limits};
+use manager_api::backup::SnapshotReader;
+use manager_api::{Condition, Handle, Status};
 use rt::budget::Budget;
 use rt::net::Listener;
 use rt::objects::Objects;
@@ -312,7 +312,11 @@ pub async fn start_with_remote(
         handle.clone(),
         vault.clone(),
     ));
-    tasks.spawn(manager_api::security::certificates::run(handle.clone(), vault, tls));
+    tasks.spawn(manager_api::security::certificates::run(
+        handle.clone(),
+        vault,
+        tls,
+    ));
     let (exit_sender, ended) = oneshot::channel();
     consensus.detach(async move {
         // Maybe nobody waits for the end.

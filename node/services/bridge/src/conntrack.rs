@@ -57,7 +57,8 @@ impl Conntrack {
         let mut response = [0; 1_024];
         self.0.send(&request(own, client))?;
         let length = self.0.read(&mut response)?;
-        let missing = "the kernel has no entry for it, or the module nf_conntrack_netlink is missing";
+        let missing =
+            "the kernel has no entry for it, or the module nf_conntrack_netlink is missing";
         parse(&response[..length]).ok_or_else(|| io::Error::other(missing))
     }
 

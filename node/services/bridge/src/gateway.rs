@@ -206,7 +206,9 @@ impl Gateway {
     async fn relay_names(&self, socket: InUse<UdpSocket>) {
         let mut conntrack = match Conntrack::open() {
             Ok(conntrack) => conntrack,
-            Err(error) => return tracing::warn!(%error, "UDP to service names is unavailable: cannot use conntrack"),
+            Err(error) => {
+                return tracing::warn!(%error, "UDP to service names is unavailable: cannot use conntrack");
+            }
         };
         let (own, mut failures) = (SocketAddrV4::new(self.subnet.gateway(), PROXY_PORT), 0_u64);
         // For each datagram: one socket of a client may send to several names.

@@ -2,7 +2,10 @@
 
 use crate::addresses::client_of;
 use crate::balancer::Origin;
-use http::header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, COOKIE, HOST, SET_COOKIE, TRANSFER_ENCODING, UPGRADE, WWW_AUTHENTICATE};
+use http::header::{
+    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, COOKIE, HOST, SET_COOKIE, TRANSFER_ENCODING,
+    UPGRADE, WWW_AUTHENTICATE,
+};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
@@ -102,9 +105,7 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) -> bool {
 
 /// Whether a request without a body may use the same connection as those of other clients.
 pub(crate) fn may_share(head: &Parts) -> bool {
-    head.method == Method::GET
-        && !head.headers.contains_key(UPGRADE)
-        && !is_personal(&head.headers)
+    head.method == Method::GET && !head.headers.contains_key(UPGRADE) && !is_personal(&head.headers)
 }
 
 /// Whether a request or a response belongs to a user's login or session.

@@ -69,8 +69,7 @@ impl TopicArchive for ClusterBroker {
             let (view, group) = (self.current_view().await?, GroupId(group));
             let partition = view.streams().partitions.get(&group);
             let Some(partition) = partition.filter(|partition| partition.restore.is_some()) else {
-                let message =
-                    "this restore was aborted: its topic was removed, or another restore has \
+                let message = "this restore was aborted: its topic was removed, or another restore has \
                      started";
                 return refuse(ErrorCode::UnknownTopicOrPartition, message);
             };

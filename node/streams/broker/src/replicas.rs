@@ -102,8 +102,10 @@ pub(crate) async fn add_third_replicas(shared: &Shared, streams: &Streams) {
         let command = Command::TopicAssign { name, assignments };
         // It fails while the cluster is read-only, for example. A later comparison repeats it.
         if shared.control.propose("", &command).await.is_ok() {
-            tracing::info!("adding a third replica to topic {topic}: two replicas tolerate no \
-                failure");
+            tracing::info!(
+                "adding a third replica to topic {topic}: two replicas tolerate no \
+                failure"
+            );
         }
         // The next topic is placed with the new loads.
         return;

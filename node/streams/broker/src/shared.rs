@@ -175,7 +175,11 @@ impl Shared {
         tracing::error!("reading partition {number} of topic {topic}: {error}");
         self.metrics.stream_damage.increment(1);
         self.metrics.report_corruption("a segment of a topic");
-        drop(self.groups.report_corruption(group, error.to_string()).await); // The node is stopping.
+        drop(
+            self.groups
+                .report_corruption(group, error.to_string())
+                .await,
+        ); // The node is stopping.
     }
 
     /// Proposes a command now. The order of the calls is the order in the log.

@@ -205,7 +205,8 @@ async fn serve(
     };
     let opening = Box::pin(login::open(&context, stream, counted));
     let opened = context.clock.timeout(timeout, opening).await;
-    let opened = opened.unwrap_or_else(|_| Err(Failure::Closed("authentication timed out".to_owned())));
+    let opened =
+        opened.unwrap_or_else(|_| Err(Failure::Closed("authentication timed out".to_owned())));
     match opened {
         Ok(mut opened) => {
             opened.session.listener = listener;
@@ -556,8 +557,9 @@ impl Connection {
         let length = usize::try_from(length)
             .ok()
             .filter(|length| *length <= longest);
-        let length =
-            length.ok_or("a request exceeds the size limit, or the client does not use the Kafka protocol")?;
+        let length = length.ok_or(
+            "a request exceeds the size limit, or the client does not use the Kafka protocol",
+        )?;
         let key = self.received.get(4..6);
         if length > OTHER_REQUEST_BYTES_MAX && key.is_some_and(|key| key != PRODUCE.to_be_bytes()) {
             return Err("a request other than Produce is larger than 2 MiB".to_owned());

@@ -204,7 +204,10 @@ number! {
 
 impl Wire for TopicId {
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
-        from.bytes.try_get_u128().map(TopicId).map_err(|_| TRUNCATED)
+        from.bytes
+            .try_get_u128()
+            .map(TopicId)
+            .map_err(|_| TRUNCATED)
     }
 
     fn write(&self, to: &mut Writer) {

@@ -71,7 +71,9 @@ impl Segment {
             let position = segment.index.bytes;
             let (header, batch) = segment.batch_at(position, bytes)?;
             if header.base_offset != segment.index.next || header.next_offset() > end {
-                return Err(segment.damaged(position, "the offsets of the batches are not contiguous"));
+                return Err(
+                    segment.damaged(position, "the offsets of the batches are not contiguous")
+                );
             }
             segment.index.add(&header, &batch);
         }

@@ -121,8 +121,8 @@ fn values_of_txn(txn: &Txn) -> usize {
 mod tests {
     use super::*;
     use crate::event_loop::tests::ManualNode;
-    use manager_api::Request;
     use kv::command::Delete;
+    use manager_api::Request;
     use state::command::Done;
     use std::time::Duration;
     use tokio::sync::oneshot;

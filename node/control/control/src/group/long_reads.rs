@@ -9,12 +9,12 @@ use crate::forwarded::PeerRequest;
 use base::error::{Code, Error};
 use base::sync::lock;
 use base::types::{GroupId, LeaseId};
-use manager_api::memory::cover;
-use manager_api::{LeaseStatus, ReadFreshness};
 use host::group::GroupResult;
 use host::{Host, TaskResult};
 use kv::site::{Feed, FeedQuery};
 use kv::{Cursor, ReadBudget, ReadError};
+use manager_api::memory::cover;
+use manager_api::{LeaseStatus, ReadFreshness};
 use rt::{IoThread, IoThreads, Reply};
 use state::command::Done;
 use std::sync::Arc;
@@ -408,9 +408,9 @@ mod tests {
     use base::knobs::Knobs;
     use base::types::Consistency;
     use base::types::{Revision, Role};
-    use manager_api::Handle;
     use kv::HistoryQuery;
     use kv::command::{Get, Put};
+    use manager_api::Handle;
     use rt::real;
     use state::command::{Command, Op};
 

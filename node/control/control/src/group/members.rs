@@ -335,10 +335,7 @@ impl Control {
             return self.admit(host, join, reply);
         }
         let Some(leader) = self.members.get(self.raft().leader()) else {
-            let error = Error::new(
-                Code::NoLeader,
-                "there is no leader to admit a new member",
-            );
+            let error = Error::new(Code::NoLeader, "there is no leader to admit a new member");
             return drop(reply.send(Err(error)));
         };
         let (transport, address) = (host.shared.transport.clone(), leader.peer.clone());

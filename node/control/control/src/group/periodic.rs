@@ -119,8 +119,8 @@ mod tests {
     use base::knobs::Knobs;
     use base::types::Consistency;
     use base::types::Role;
-    use manager_api::Handle;
     use kv::command::{Compact, Delete, Get, LeaseGrant, LeaseKeepAlive, Put};
+    use manager_api::Handle;
     use rt::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
     use rt::net::BoxFuture;
     use rt::{Clock, IoThread, IoThreads, real};

@@ -11,8 +11,8 @@
 
 use super::Control;
 use base::types::{NodeId, Role};
-use manager_api::Condition;
 use host::Host;
+use manager_api::Condition;
 use rt::Instant;
 use std::time::Duration;
 use transport::wire::{Reason, Reject};

@@ -15,9 +15,9 @@ use crate::forwarded::{PeerRequest, PeerResponse};
 use base::error::{Code, Error};
 use base::types::{CONTROL_GROUP, Index, NodeId, Role};
 use bytes::Bytes;
-use manager_api::{LogEntries, QueuedCall, Request};
 use host::group::GroupResult;
 use host::{Host, Requesters};
+use manager_api::{LogEntries, QueuedCall, Request};
 use prost::Message as _;
 use replica::Input;
 use rt::{Instant, Reply};
@@ -719,8 +719,10 @@ fn no_leader() -> Error {
         Code::NoLeader,
         "no leader was found in time; the command was not executed",
     )
-    .hint("a quorum of the members must be able to reach each other; check /v1/cluster on each of \
-        them")
+    .hint(
+        "a quorum of the members must be able to reach each other; check /v1/cluster on each of \
+        them",
+    )
 }
 
 #[cfg(test)]

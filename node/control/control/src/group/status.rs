@@ -3,9 +3,9 @@
 
 use super::Control;
 use base::types::{Index, NodeId, Role, Term};
-use manager_api::MemberStatus;
 use host::Host;
 use host::limits::stall::SLOW;
+use manager_api::MemberStatus;
 use rt::Instant;
 use std::time::Duration;
 

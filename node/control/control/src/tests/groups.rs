@@ -12,9 +12,9 @@ use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::{CONTROL_GROUP, GroupId, NodeId, Role};
 use bytes::Bytes;
-use manager_api::Status;
 use host::BOOTSTRAP_POSITION;
 use kv::command::{Delete, Put};
+use manager_api::Status;
 use raft::eraftpb::ConfState;
 use replica::testing::TextMap;
 use rt::real;
@@ -273,7 +273,11 @@ async fn several_reports_about_one_damaged_state_do_not_delay_its_repair() {
     propose(&nodes, GROUP, "a=1").await;
     open(follower, GROUP).await;
     wait_for_state(follower, GROUP, WAIT_TIMEOUT).await;
-    let report = || follower.groups.report_corruption(GROUP, "a test".to_owned());
+    let report = || {
+        follower
+            .groups
+            .report_corruption(GROUP, "a test".to_owned())
+    };
     let reported = tokio::join!(report(), report(), report());
     assert_eq!(reported, (Ok(()), Ok(()), Ok(())));
     wait_for_state(follower, GROUP, Duration::from_secs(8)).await;
@@ -299,7 +303,9 @@ async fn more_groups_than_a_node_fetches_at_a_time_all_get_their_state() {
         wait_for_state(&nodes[2], *group, WAIT_TIMEOUT).await;
     }
     for group in &groups {
-        let reported = nodes[2].groups.report_corruption(*group, "a test".to_owned());
+        let reported = nodes[2]
+            .groups
+            .report_corruption(*group, "a test".to_owned());
         reported.await.unwrap();
     }
     for group in &groups {
@@ -341,7 +347,9 @@ async fn small_group_ends_its_pause() -> bool {
     // The second loss is followed by a pause of ten seconds.
     for group in [LARGE, SMALL, LARGE, SMALL] {
         wait_for_state(follower, group, WAIT_TIMEOUT).await;
-        let reported = follower.groups.report_corruption(group, "a test".to_owned());
+        let reported = follower
+            .groups
+            .report_corruption(group, "a test".to_owned());
         reported.await.unwrap();
     }
     let clock = real::env("clock").unwrap().clock;

@@ -236,10 +236,7 @@ impl CertificateKeeper {
             return match status.role {
                 Role::Leader => self.create_authority().await,
                 // This node may become the leader without a change of the fleet.
-                _ => Err(Error::new(
-                    Code::TooStale,
-                    "the cluster has no CA yet",
-                )),
+                _ => Err(Error::new(Code::TooStale, "the cluster has no CA yet")),
             };
         };
         let identity = Identity {

@@ -16,9 +16,9 @@ use base::types::{Consistency, Term};
 use decision::{Contact, Held, RETRY_AFTER_MS_MAX, Step, decide};
 use fleet::Command;
 use fleet::acme::HostStatus;
-use manager_api::Handle;
 use identity::credentials::pem;
 use identity::{Certificate, PrivateKey, SigningRequest};
+use manager_api::Handle;
 use rand_chacha::ChaCha8Rng;
 use rt::net::BoxFuture;
 use rt::{Backoff, Instant};
@@ -169,7 +169,8 @@ impl Orders {
             .access
             .settings
             .is_read_only(self.handle.log_time_ms());
-        let read_only = is_read_only.then_some("the cluster is read-only, so the certificate could not be stored");
+        let read_only = is_read_only
+            .then_some("the cluster is read-only, so the certificate could not be stored");
         let contact = Contact {
             directory: self.authority.directory(),
             now_ms: self.now_ms(),

@@ -99,7 +99,8 @@ fn failure(fleet: &Fleet, service: &Service, recent: Tally, is_needed: bool) -> 
     let mut tasks = fleet.view.tasks.of_service(service.id);
     let is_down = !tasks.any(|task| task.is_available());
     let mut reasons = Vec::new();
-    reasons.extend(has_errors.then(|| format!("{bad} of {calls} requests failed in the last minute")));
+    reasons
+        .extend(has_errors.then(|| format!("{bad} of {calls} requests failed in the last minute")));
     reasons.extend(is_down.then(|| "no task is running".to_owned()));
     for restriction in fleet.switches.restrictions(service) {
         reasons.push(format!(
@@ -185,7 +186,10 @@ mod tests {
                 .insert(&names[at..=at], Failure { reason, is_down });
         }
         let roots = graph.roots(from).into_iter();
-        let text = |root: CascadeRoot| root.to_string().replace("root cause of failing requests: ", "");
+        let text = |root: CascadeRoot| {
+            root.to_string()
+                .replace("root cause of failing requests: ", "")
+        };
         roots.map(text).collect()
     }
 
@@ -218,7 +222,10 @@ mod tests {
         }
         map.edges.insert((ServiceId(1), ServiceId(2)));
         let all = map.roots(&cluster, Some("web"), |_| true);
-        assert_eq!((&*all[0].service, &*all[0].reason), ("db", "no task is running"));
+        assert_eq!(
+            (&*all[0].service, &*all[0].reason),
+            ("db", "no task is running")
+        );
         let own = map.roots(&cluster, Some("web"), |name| name == "web");
         assert_eq!((own.len(), &*own[0].service), (1, "web"));
     }

@@ -249,7 +249,10 @@ mod tests {
         assert_eq!(script.sample(10, Some((1, 1))), None, "a single error");
         script.refused = 1;
         let verdict = script.sample(20, Some((1, 1)));
-        assert_eq!(verdict, ends(false, "2 of 2 requests failed, more than 5 %"));
+        assert_eq!(
+            verdict,
+            ends(false, "2 of 2 requests failed, more than 5 %")
+        );
     }
 
     /// T-30.

@@ -160,9 +160,7 @@ pub fn controls(cluster: &ClusterState, service: &Service) -> Vec<String> {
             .filter(|feature| cluster.fleet.switches.is_off(feature))
         {
             let name = &off.name;
-            lines.push(format!(
-                "route {route} is disabled: feature {name} is off"
-            ));
+            lines.push(format!("route {route} is disabled: feature {name} is off"));
         }
     }
     if let Some((ramp, percent)) = service.ramp().zip(service.current_percent()) {

@@ -139,7 +139,11 @@ impl Situation {
             }
             Step::Change(MemberChange::Remove { id }) => {
                 assert!(!member(id).is_voter && self.hold.is_none());
-                assert_eq!(member(id).contact, Contact::Down, "it may still be reachable");
+                assert_eq!(
+                    member(id).contact,
+                    Contact::Down,
+                    "it may still be reachable"
+                );
                 assert_eq!(
                     self.replicas,
                     Replicas::None,

@@ -21,10 +21,7 @@ use base::types::{ClusterId, Index, LeaseId, NodeId, Revision, Term};
 use base::view::{Error, Memory, Writes, applied, full_hash};
 use bytes::Bytes;
 use kv::command::*;
-use kv::{
-    CHANGES_MAX, HistoryQuery, KEY_BYTES_MAX, ReadError, history, lease, lease_keys,
-    read,
-};
+use kv::{CHANGES_MAX, HistoryQuery, KEY_BYTES_MAX, ReadError, history, lease, lease_keys, read};
 use prost::Message;
 use raft::eraftpb::ConfState;
 

@@ -377,7 +377,10 @@ impl Config {
         if (1..32 << 20).contains(&limits.memory_bytes) {
             found.push(Finding::warning(
                 "limits.memory_bytes",
-                format!("{} bytes are enough for only a few concurrent clients", limits.memory_bytes),
+                format!(
+                    "{} bytes are enough for only a few concurrent clients",
+                    limits.memory_bytes
+                ),
                 "use 32 MiB or more, or remove it to use a quarter of the memory",
             ));
         }
@@ -402,7 +405,8 @@ impl Config {
             ),
         ] {
             if is_set && self.listen.kafka.is_none() {
-                let message = "this setting applies to topics, but Kafka is not enabled on this manager";
+                let message =
+                    "this setting applies to topics, but Kafka is not enabled on this manager";
                 found.push(Finding::error(
                     key,
                     message,
@@ -477,8 +481,10 @@ impl Config {
         } else if ms > DOWN_AFTER_MS_MAX {
             found.push(Finding::error(
                 "workers.down_after_ms",
-                format!("{ms} ms is more than an hour: the tasks of a failed worker would not be \
-                     rescheduled until then"),
+                format!(
+                    "{ms} ms is more than an hour: the tasks of a failed worker would not be \
+                     rescheduled until then"
+                ),
                 "remove it to use the default (30000)",
             ));
         }

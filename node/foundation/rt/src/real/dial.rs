@@ -113,7 +113,10 @@ pub(super) async fn connect_any<T, F: Future<Output = io::Result<T>>>(
     connect: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T> {
     let (mut addresses, mut attempts) = (addresses.into_iter(), FuturesUnordered::new());
-    let mut last_error = io::Error::new(io::ErrorKind::InvalidInput, "the name does not resolve to any address");
+    let mut last_error = io::Error::new(
+        io::ErrorKind::InvalidInput,
+        "the name does not resolve to any address",
+    );
     loop {
         attempts.extend(addresses.next().map(&connect));
         match timeout(FALLBACK_DELAY, attempts.next()).await {

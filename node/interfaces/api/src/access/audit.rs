@@ -297,7 +297,10 @@ impl Waiting {
             time_ms: last.time_ms,
             kind: dropped_kind.to_owned(),
             user: None,
-            message: format!("{manager} had no buffer space for {} more entries", self.dropped),
+            message: format!(
+                "{manager} had no buffer space for {} more entries",
+                self.dropped
+            ),
         });
         let counted = self.entries.into_iter().map(|(mut entry, more)| {
             if more > 0 {

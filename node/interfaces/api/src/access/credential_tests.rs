@@ -11,10 +11,10 @@ use crate::test_server::TestServer;
 use access::{AuthMode, StoredAuthority};
 use api_types::operations::Id;
 use base::types::WorkerId;
-use manager_api::testing::status;
 use identity::{
     ApiKey, Authority, Credentials, Grants, Peer, PrivateKey, SigningRequest, Subject, request,
 };
+use manager_api::testing::status;
 use rt::Rngs;
 use serde_json::{Value, json};
 use std::sync::Arc;

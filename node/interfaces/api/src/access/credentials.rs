@@ -11,11 +11,11 @@ use api_types::access::{
 };
 use base::error::{Code, Error};
 use base::feature_level;
-use manager_api::security::certificates::Issuer;
 use identity::UserName;
 use identity::api_key::SecretId;
 use identity::authority::{USER_LIFETIME, USER_LIFETIME_MAX};
 use identity::signed_token::{self, Claims};
+use manager_api::security::certificates::Issuer;
 use std::time::Duration;
 use zeroize::Zeroizing;
 

@@ -42,7 +42,8 @@ pub(crate) async fn set(call: ApiRequest) -> Result<WriteHeader, Error> {
     check_level(&call)?;
     // Also without secrets: the first one would make all later backups fail.
     if cluster.backup.recovery_key.is_none() && !schedule.without_secrets {
-        let message = "there is no recovery key, so backups would not contain the values of secrets";
+        let message =
+            "there is no recovery key, so backups would not contain the values of secrets";
         let hint = "run `seaworthy backup key` and keep its output outside the cluster, or use --without-secrets";
         return Err(Error::new(Code::Conflict, message).hint(hint));
     }

@@ -15,8 +15,8 @@ use base::types::{ServiceId, WorkerId};
 use cluster_types::site::SiteRole;
 use fleet::Fleet;
 use fleet::counts::{TaskCounts, count_tasks};
-use manager_api::{Condition, Status};
 use kafka::broker::PartitionInfo;
+use manager_api::{Condition, Status};
 use rt::Instant;
 use rt::budget::Purpose;
 use scheduler::model::{Service, Status as WorkerStatus};
@@ -174,10 +174,7 @@ pub(crate) fn of_manager(api: &Api) -> Vec<HealthCondition> {
         .settings
         .is_read_only(api.handle.log_time_ms())
     {
-        add(
-            Kind::ReadOnly,
-            "read-only: set by an operator".to_owned(),
-        );
+        add(Kind::ReadOnly, "read-only: set by an operator".to_owned());
     }
     let role = cluster.site.as_ref().map(|site| site.state.role);
     if matches!(role, Some(SiteRole::Primary | SiteRole::Fenced))
@@ -384,7 +381,10 @@ fn of_all_but_task_counts(
             let details = cluster.fleet.worker_details.get(&worker.id);
             let since_ms = details.map_or(0, |details| details.changed_ms);
             let seconds = api.handle.log_time_ms().saturating_sub(since_ms) / 1_000;
-            (Kind::WorkerDown, format!("is down (for {})", rough(seconds)))
+            (
+                Kind::WorkerDown,
+                format!("is down (for {})", rough(seconds)),
+            )
         } else if worker.unreachable_ms.is_some() {
             let state = "is not responding, and its machine is unreachable";
             (Kind::WorkerSilent, state.to_owned())
@@ -470,9 +470,8 @@ fn of_archive(cluster: &ClusterState, now_ms: u64) -> Option<HealthCondition> {
     let lag_ms = now_ms.saturating_sub(archive.complete_ms);
     (lag_ms > archive.lag_ms_max).then(|| {
         let lag_s = lag_ms / 1_000;
-        let message = format!(
-            "the topic archive is {lag_s} s behind: a restore would lose those records"
-        );
+        let message =
+            format!("the topic archive is {lag_s} s behind: a restore would lose those records");
         Kind::ArchiveLags.of("", message)
     })
 }

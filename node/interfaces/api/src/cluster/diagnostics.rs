@@ -89,7 +89,8 @@ pub(crate) async fn heap_profile(call: ApiRequest) -> Result<Response, Error> {
 }
 
 fn profiler(api: &Api) -> Result<Profiler, Error> {
-    let missing = || no_profile("profiling needs a manager that runs in its own process".to_owned());
+    let missing =
+        || no_profile("profiling needs a manager that runs in its own process".to_owned());
     api.process.profiler.ok_or_else(missing)
 }
 

@@ -17,8 +17,8 @@ use axum::response::Response;
 use base::error::{Code, Error};
 use base::sync::lock;
 use bytes::Bytes;
-use manager_api::{Condition, Status};
 use http::StatusCode;
+use manager_api::{Condition, Status};
 use serde::Serialize;
 use serde_json::{Map, Value};
 

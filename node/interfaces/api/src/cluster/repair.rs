@@ -10,8 +10,8 @@ use api_types::repair::{
 use base::error::{Code, Error};
 use base::types::{Index, NodeId, Role, WorkerId};
 use futures::future::join_all;
-use manager_api::Status;
 use kafka::verify::RecordsDigest;
+use manager_api::Status;
 use std::collections::BTreeMap;
 
 pub(crate) async fn links(call: ApiRequest) -> Result<LinksAnswer, Error> {

@@ -5,8 +5,8 @@ use api_types::header::{ReadHeader, WriteHeader};
 use api_types::kv::{DeleteResult, PutResult, RangeResult, Record};
 use api_types::text::to_text;
 use base::types::{Incarnation, Index, LeaseId, NodeId, Revision};
-use manager_api::{MemberStatus, ReadFreshness, Status};
 use kv::command::{DeleteDone, GetDone, KeyValue, PutDone};
+use manager_api::{MemberStatus, ReadFreshness, Status};
 use state::command::Outcome;
 
 pub(crate) fn record(kv: &KeyValue) -> Record {

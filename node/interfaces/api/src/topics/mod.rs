@@ -147,9 +147,10 @@ pub(crate) async fn add_partitions(
 pub(crate) async fn rebuild(call: ApiRequest) -> Result<WriteHeader, Error> {
     let name = call.required(&TOPIC);
     if !call.flag(&LOSE_RECORDS) {
-        let message =
-            format!("a rebuild of topic {name} loses the records that are missing from its \
-                     remaining replicas");
+        let message = format!(
+            "a rebuild of topic {name} loses the records that are missing from its \
+                     remaining replicas"
+        );
         let hint = "accept that with `--lose-records` (API: `lose_records=true`)";
         return Err(Error::new(Code::Conflict, message).hint(hint));
     }

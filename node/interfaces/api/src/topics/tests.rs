@@ -483,7 +483,10 @@ async fn rights_are_limited_to_topics_and_groups() {
             "" => assert!(status < 300, "{method} {target}: {text}"),
             right => {
                 assert_eq!(status, 403, "{method} {target}: {text}");
-                assert!(text.contains(&format!("the permission `{right}`")), "{text}");
+                assert!(
+                    text.contains(&format!("the permission `{right}`")),
+                    "{text}"
+                );
             }
         }
     }

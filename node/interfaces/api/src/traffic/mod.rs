@@ -287,7 +287,8 @@ pub(crate) async fn failing_services(api: &Api, cluster: &ClusterState) -> Vec<H
         let goes_on = has_errors(now) || now.calls == 0 && minute.bad == minute.calls;
         let fails = (goes_on || hanging.contains(&id)) && minute.bad >= FAILED_CALLS_MIN;
         let (name, Tally { calls, bad }) = (name_of(&cluster.fleet, id).filter(|_| fails)?, minute);
-        let message = format!("requests to service {name} are failing: {bad} of {calls} in the last minute");
+        let message =
+            format!("requests to service {name} are failing: {bad} of {calls} in the last minute");
         Some(ConditionKind::CallsFail.of(name, message))
     };
     sums.into_iter().filter_map(condition).collect()

@@ -206,7 +206,10 @@ fn failing_receiver_is_retried_with_backoff_and_learns_what_it_missed() {
     world.is_receiver_down = true;
     world.run(FAILURE_TICKS + 1 + 2 + 4 + 8 + 12 + 12, &[down("web")]);
     assert_eq!(world.requests.len(), 7);
-    assert_eq!(world.notifier.problem().unwrap(), "webhook ops is failing: down");
+    assert_eq!(
+        world.notifier.problem().unwrap(),
+        "webhook ops is failing: down"
+    );
     world.run(50, &[]);
     world.is_receiver_down = false;
     assert_eq!(world.run(12, &[]), ["-service_down/web"]);

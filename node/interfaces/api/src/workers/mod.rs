@@ -18,10 +18,10 @@ use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, ENDPOINTS_INDEX, EPOCH, WA
 use base::error::{Code, Error};
 use base::sync::lock;
 use base::types::WorkerId;
-use manager_api::security::certificates::Issuer;
-use manager_api::{Handle, manager_addresses};
 use identity::Subject;
 use manager::assignments;
+use manager_api::security::certificates::Issuer;
+use manager_api::{Handle, manager_addresses};
 use state::ClusterState;
 use std::time::Duration;
 use worker_protocol::floating_ip::{AddressStatus, REASON_CHARS_MAX};

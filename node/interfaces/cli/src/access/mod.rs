@@ -334,7 +334,9 @@ async fn existing_access(remote: &Remote) -> Result<String, Error> {
     let keys: Vec<String> = valid
         .map(|key| format!("{} ({})", key.id, key.user))
         .collect();
-    let mut text = "\nThese credentials still grant access. Revoke any that you do not recognize:\n".to_owned();
+    let mut text =
+        "\nThese credentials still grant access. Revoke any that you do not recognize:\n"
+            .to_owned();
     text += &format!("  API keys: {}\n", keys.join(", "));
     if !tokens.tokens.is_empty() {
         let count = tokens.tokens.len();

@@ -30,7 +30,8 @@ pub(crate) async fn run(
                 let json = remote
                     .send(Call::<RevokeToken>::new().with(&TOKEN, id))
                     .await?;
-                let text = format!("token {id} revoked; nodes that joined with it are not affected\n");
+                let text =
+                    format!("token {id} revoked; nodes that joined with it are not affected\n");
                 context.print(output, &CommandOutput::new(json, text))?;
             }
             return Ok(Exit::Ok);

@@ -215,23 +215,29 @@ impl Network {
         for member in self.members.iter().filter(is_unasked) {
             let (name, http) = (&member.name, &member.http);
             problems.push(if unknown.iter().any(|other| other.id == member.id) {
-                format!("no manager can reach {name}: it is down, or on another side of a partition")
+                format!(
+                    "no manager can reach {name}: it is down, or on another side of a partition"
+                )
             } else {
                 format!("{name} is unreachable at {http}, but other managers can reach it")
             });
         }
         let has_majority = sides.iter().any(|side| side.has_majority);
         if has_majority && sides.len() > 1 {
-            problems.push("the network is partitioned, and only the side with quorum accepts writes: repair \
-             the network, and the other managers catch up automatically".to_owned());
-        } else if !has_majority && self.is_majority(count_voters(unknown.iter().copied())) {
-            problems.push("the unreachable managers could form a quorum, and may accept writes: run this \
-             command on their side, too".to_owned());
-        } else if !has_majority {
             problems.push(
-                "no known side has quorum: start managers, or repair the network"
+                "the network is partitioned, and only the side with quorum accepts writes: repair \
+             the network, and the other managers catch up automatically"
                     .to_owned(),
             );
+        } else if !has_majority && self.is_majority(count_voters(unknown.iter().copied())) {
+            problems.push(
+                "the unreachable managers could form a quorum, and may accept writes: run this \
+             command on their side, too"
+                    .to_owned(),
+            );
+        } else if !has_majority {
+            problems
+                .push("no known side has quorum: start managers, or repair the network".to_owned());
         }
         problems
     }

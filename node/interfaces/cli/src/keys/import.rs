@@ -23,7 +23,8 @@ const READ_BYTES: usize = 8 << 20;
 /// How long a step is repeated, for example during an election.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-const AGAIN: &str = "run this command again, or cancel the import with `seaworthy kv import --cancel`";
+const AGAIN: &str =
+    "run this command again, or cancel the import with `seaworthy kv import --cancel`";
 
 pub(super) async fn run(
     options: &Import,

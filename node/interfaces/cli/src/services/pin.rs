@@ -254,9 +254,8 @@ async fn ask(
         .timeout(REGISTRY_TIMEOUT, registries.manifest(tag))
         .await
     {
-        Ok(Ok(document)) => {
-            pin(tag, &document).ok_or_else(|| "the registry's response is not a manifest".to_owned())
-        }
+        Ok(Ok(document)) => pin(tag, &document)
+            .ok_or_else(|| "the registry's response is not a manifest".to_owned()),
         Ok(Err(images::Error::NotFound(_))) => return Err(Unresolved::NotFound),
         // What follows the semicolon is advice for workers.
         Ok(Err(images::Error::Refused(why))) => {

@@ -80,7 +80,10 @@ async fn logs_of_a_stack_name_a_silent_worker_and_ask_it_once() {
     .await;
     for line in ["stack logs shop", "logs shop"] {
         let err = fake.run(line).await.err;
-        assert!(err.contains("web.2: timed out reading from worker w1"), "{err}");
+        assert!(
+            err.contains("web.2: timed out reading from worker w1"),
+            "{err}"
+        );
     }
     let asked = fake.requests.lock().unwrap();
     assert!(!asked.iter().any(|asked| asked.line.contains("/tasks/8/")));

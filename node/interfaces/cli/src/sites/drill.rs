@@ -107,7 +107,10 @@ fn describe(record: &Record) -> CommandOutput {
     }
     let mut rows = vec![
         ("recovery time (RTO)", rto),
-        ("data loss if disaster struck now (RPO)", seconds(record.rpo_ms)),
+        (
+            "data loss if disaster struck now (RPO)",
+            seconds(record.rpo_ms),
+        ),
     ];
     rows.extend(record.notes.iter().map(|note| ("note", note.clone())));
     let mut text = table::pairs(&rows) + "\n";

@@ -72,13 +72,17 @@ pub(super) fn warn_about_exceptions(stack: &Stack, specs: &[Spec], context: &Con
         for mount in spec.volumes.iter().filter(|mount| !mount.replicated) {
             let (service, volume) = (&spec.name, &mount.volume);
             if let Some(path) = &mount.worker_path {
-                context.note(&format!("warning: {service} cannot fail over, because {path} is a host path: mount a \
-                 named volume instead"));
+                context.note(&format!(
+                    "warning: {service} cannot fail over, because {path} is a host path: mount a \
+                 named volume instead"
+                ));
             } else if stack.external_volumes.contains_key(volume)
                 && !stack.local_volumes.contains(volume)
             {
-                context.note(&format!("note: the external volume {volume} is left unchanged, because others own or \
-                 use it; to replicate it, set `x-replicated: true`"));
+                context.note(&format!(
+                    "note: the external volume {volume} is left unchanged, because others own or \
+                 use it; to replicate it, set `x-replicated: true`"
+                ));
             }
         }
     }
@@ -148,8 +152,10 @@ pub(super) async fn convert(
                     .send(of::<ConvertVolume>(volume).body(request))
                     .await?;
             }
-            context.err(&format!("volume {volume} is being copied, and its tasks stop meanwhile; to cancel: \
-             seaworthy volume cancel {volume}\n"));
+            context.err(&format!(
+                "volume {volume} is being copied, and its tasks stop meanwhile; to cancel: \
+             seaworthy volume cancel {volume}\n"
+            ));
         }
         for conversion in batch {
             wait_for_transfer(remote, &conversion.volume).await?;

@@ -45,7 +45,10 @@ pub(crate) async fn run(
         .find(|partition| **partition as usize >= count)
     {
         let message = format!("topic {} has no partition {wrong}", options.topic);
-        return Err(Error::usage(message, format!("it has {count}, numbered from 0")));
+        return Err(Error::usage(
+            message,
+            format!("it has {count}, numbered from 0"),
+        ));
     }
     let mut readers: Vec<Reader<'_>> = Vec::new();
     for partition in topic.partitions.iter().filter(wanted) {

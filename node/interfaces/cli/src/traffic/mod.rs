@@ -184,7 +184,10 @@ fn notes(node: &NodeTraffic) -> String {
         }
     }
     for (count, what) in [
-        (traffic.shed, "requests were shed because of their priority class"),
+        (
+            traffic.shed,
+            "requests were shed because of their priority class",
+        ),
         (traffic.timeouts, "attempts timed out"),
         (traffic.retries, "request retries"),
         (traffic.ejections, "outlier ejections"),

@@ -134,9 +134,10 @@ fn features_text(switches: &SwitchesInfo, request: Option<&FeatureRequest>) -> S
         request.filter(|_| features.clone().all(|feature| feature.services.is_empty()))
     {
         let name = &request.name;
-        text +=
-            &format!("no service refers to {name}: it only affects applications that read the feature \
-             flags\n");
+        text += &format!(
+            "no service refers to {name}: it only affects applications that read the feature \
+             flags\n"
+        );
     }
     text
 }

@@ -1,8 +1,8 @@
 //! What reads cost, and that their slices do not change their results.
 
 use super::*;
-use base::view::{Scan, View};
 use crate::{Cursor, RangeCursor, ReadBudget, TxnCursor};
+use base::view::{Scan, View};
 use std::cell::Cell;
 
 /// Counts the records that are read: all, and those with values.

@@ -220,8 +220,9 @@ impl Catalog {
             }
         }
         if next < end || !is_continued_by(base.end_offset, base.last_epoch, checkpoint) {
-            let why =
-                format!("the archive is missing offset {next} of partition {number} of topic {topic}");
+            let why = format!(
+                "the archive is missing offset {next} of partition {number} of topic {topic}"
+            );
             return Err(Gap { why, from });
         }
         Ok((

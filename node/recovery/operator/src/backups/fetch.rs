@@ -177,8 +177,9 @@ async fn check_left_out(
             .flat_map(|stored| topics::names(&stored.partitions));
         if let Some(topic) = names.find(|name| lacking.contains(*name)) {
             let (newest, older) = (newest.object_name(), older.object_name());
-            let message =
-                format!("the newest backup, {newest}, does not contain topic {topic}, but {older} does");
+            let message = format!(
+                "the newest backup, {newest}, does not contain topic {topic}, but {older} does"
+            );
             let hint = format!(
                 "specify one of them, or use --exclude-topic {topic}; an archive continues both"
             );
@@ -259,6 +260,9 @@ fn data_key(
              but this key's is {}",
             key.pair().public()
         );
-        Error::usage(message, "use the key that was valid when the backup was made")
+        Error::usage(
+            message,
+            "use the key that was valid when the backup was made",
+        )
     })
 }

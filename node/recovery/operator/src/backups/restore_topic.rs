@@ -149,7 +149,10 @@ impl RestoreTopic<'_> {
         let what = self
             .partition
             .map_or("the records".to_owned(), |only| format!("partition {only}"));
-        let message = format!("backup {} does not contain {what} of topic {topic}", found.object.name);
+        let message = format!(
+            "backup {} does not contain {what} of topic {topic}",
+            found.object.name
+        );
         let hint = "check the name, or use --to-time with a time at which the topic existed";
         Err(ApiError::new(Code::NotFound, message).hint(hint).into())
     }
@@ -257,7 +260,8 @@ impl RestoreTopic<'_> {
         });
         if is_in_use && !self.replace {
             let error = ApiError::new(Code::Conflict, format!("topic {} exists", self.into));
-            let hint = "restore to another topic with --into NAME, or delete its records with --replace";
+            let hint =
+                "restore to another topic with --into NAME, or delete its records with --replace";
             return Err(error.hint(hint).into());
         }
         if is_in_use && let Some(damage) = find_damage(&source.topics).await?.pop() {

@@ -332,9 +332,7 @@ impl Restore<'_> {
                 .filter(|other| other.volumes.iter().any(has_it));
             let newest = others.max_by_key(Manifest::position);
             let other = newest.map_or("no other one".to_owned(), |other| other.object_name());
-            return Err(local(format!(
-                "not in this backup ({why}); {other} has it"
-            )));
+            return Err(local(format!("not in this backup ({why}); {other} has it")));
         }
         if now.is_some_and(|now| has_lost_its_slot(now, specs)) {
             return Err(local(format!(

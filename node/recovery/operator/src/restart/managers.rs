@@ -35,7 +35,8 @@ pub(super) async fn restart(
     let voters: Vec<NodeId> = voters.map(|voter| voter.id).collect();
     let stops_voter = ids.is_empty() || ids.iter().any(|id| voters.contains(id));
     if stops_voter && voters.len() < 3 && !force {
-        let message = "a cluster with fewer than three voters is unavailable while one of them restarts";
+        let message =
+            "a cluster with fewer than three voters is unavailable while one of them restarts";
         return Err(error::Error::new(Code::Conflict, message)
             .hint("use --force to accept brief downtime")
             .into());
@@ -251,7 +252,10 @@ mod tests {
         assert_eq!(obstacles(&members, NodeId(2)), ["n3 does not respond"]);
         assert!(obstacles(&members, NodeId(3)).is_empty());
         members[2] = member(3, Role::Follower, Some(5_000));
-        assert_eq!(obstacles(&members, NodeId(1)), ["n3 is 5000 entries behind"]);
+        assert_eq!(
+            obstacles(&members, NodeId(1)),
+            ["n3 is 5000 entries behind"]
+        );
     }
 
     #[test]

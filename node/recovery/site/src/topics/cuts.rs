@@ -54,7 +54,11 @@ async fn settle_one(context: &Context, group: GroupId) -> Option<GroupId> {
         // It has copied nothing since the last failover, or was removed.
         Ok(_) | Err(ErrorCode::UnknownLeaderEpoch | ErrorCode::UnknownTopicOrPartition) => {}
         Err(ErrorCode::OffsetOutOfRange) => {
-            warn_unsettled(context, group, "retention has deleted records past the last consistent cut");
+            warn_unsettled(
+                context,
+                group,
+                "retention has deleted records past the last consistent cut",
+            );
         }
         Err(_) => return Some(group),
     }

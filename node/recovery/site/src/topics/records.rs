@@ -337,8 +337,8 @@ async fn write(
         SiteRecords::DataBase64(data) => Records::from_bytes(decode_data(data)?),
         SiteRecords::Error(reason) => Err(reason),
     };
-    let mut records =
-        records.map_err(|why| link.error(&format!("the primary's partition cannot be read: {why}")))?;
+    let mut records = records
+        .map_err(|why| link.error(&format!("the primary's partition cannot be read: {why}")))?;
     context.count_bytes(records.batches.len() as u64 * 4 / 3);
     let (mut point, primary_end) = (records.point.take(), records.end);
     let from = progress.end;

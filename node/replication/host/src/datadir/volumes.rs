@@ -164,7 +164,11 @@ mod tests {
         (dirs.wal, dirs.groups) = ("/proc".into(), "/proc".into());
         assert_eq!(check_layout(&dirs), Ok(()));
         dirs.store = "/proc".into();
-        assert!(check_layout(&dirs).unwrap_err().contains("different volume"));
+        assert!(
+            check_layout(&dirs)
+                .unwrap_err()
+                .contains("different volume")
+        );
         let dirs = Dirs::new(home.path());
         std::os::unix::fs::symlink(home.path(), &dirs.wal).unwrap();
         assert!(check_layout(&dirs).unwrap_err().contains("symbolic link"));

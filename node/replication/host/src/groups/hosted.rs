@@ -20,7 +20,7 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use replica::raft::core::Progress;
 use replica::state_machine::StateMachine;
-use replica::{Response, Effect, Input, Notice, Replica};
+use replica::{Effect, Input, Notice, Replica, Response};
 use rt::{Instant, IoThread, Reply};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};

@@ -144,7 +144,8 @@ impl SnapshotFiles {
     /// could not compact its log, and would return wrong reads. False if the read was from an
     /// earlier generation, whose files are removed.
     pub(crate) fn is_damage_of(&mut self, generation: u64) -> bool {
-        let is_current = self.replacements_started == self.replacements_completed && generation == self.generation();
+        let is_current = self.replacements_started == self.replacements_completed
+            && generation == self.generation();
         self.is_state_corrupt |= is_current;
         is_current
     }

@@ -153,7 +153,9 @@ pub(crate) async fn receive(
     let receiver = open.await.map_err(|closed| closed.to_string())?;
     let receiver = receiver.map_err(|error| match error {
         snapshot::Error::LowSpace { .. } if group != CONTROL_GROUP => FetchError {
-            reason: format!("{error}. This manager cannot receive the replica until it fits: {SPACE_ADVICE}"),
+            reason: format!(
+                "{error}. This manager cannot receive the replica until it fits: {SPACE_ADVICE}"
+            ),
             lacks_space: true,
         },
         error => error.to_string().into(),

@@ -32,7 +32,7 @@ mod scripts;
 mod snapshot_tests;
 mod snapshots;
 
-pub use io::{Response, DiskReport, Effect, Failure, Input, NotTaken, Notice, RequestId, Write};
+pub use io::{DiskReport, Effect, Failure, Input, NotTaken, Notice, RequestId, Response, Write};
 pub use rejoin::RemovedBefore;
 pub use snapshots::turns::SnapshotDemand;
 

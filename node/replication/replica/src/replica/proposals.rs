@@ -9,7 +9,7 @@
 //! not fail a command: the next leader may have the entry and commit it. The response to a
 //! configuration change follows a little later, when a majority has recorded its commit.
 
-use super::{Response, Effect, Failure, Notice, RequestId};
+use super::{Effect, Failure, Notice, RequestId, Response};
 use crate::raft::core::{decode_context, encode_context};
 use crate::state_machine::{AppliedEntry, StateMachine};
 use base::time::Instant;

@@ -135,7 +135,11 @@ fn a_sector_of_a_later_segment_at_the_end_is_damage() {
         sector::frame(b"foreign", header, &mut foreign);
         image.get_mut(&segment::name(1)).unwrap()[SECTOR..][..SECTOR].copy_from_slice(&foreign);
         restore(dir.path(), &image);
-        assert_eq!(open_or_damage(dir.path()).is_err(), is_corruption, "{number}");
+        assert_eq!(
+            open_or_damage(dir.path()).is_err(),
+            is_corruption,
+            "{number}"
+        );
     }
 }
 

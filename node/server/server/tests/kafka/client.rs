@@ -4,10 +4,10 @@
 use base::config::Config;
 use base::knobs::Knobs;
 use bytes::Bytes;
-use manager_api::Condition;
 use kafka::apis::{API_VERSIONS, Api};
 use kafka::messages::records::*;
 use kafka::wire::{Reader, Wire, Writer};
+use manager_api::Condition;
 use rt::net::Listener;
 use rt::objects::Objects;
 use rt::{Env, Stream};

@@ -221,7 +221,11 @@ impl ServiceReader<'_, '_> {
                 match (&report.stack, node.text()) {
                     (_, Some(name)) if name.contains("{{") => {}
                     (Some(_), Some(_)) => self.member.add_alias(&path, node, report),
-                    _ => report.note(key.line, &path, "only the container itself can resolve this name"),
+                    _ => report.note(
+                        key.line,
+                        &path,
+                        "only the container itself can resolve this name",
+                    ),
                 }
             }
             "x-registry-secret" => {

@@ -16,14 +16,14 @@ mod traffic;
 mod transfers;
 mod workers;
 
+use crate::command::WorkerRegistration;
+use crate::{Command, PutCondition};
 use base::error::Refusal;
 use base::feature_level::Release;
 use base::records::{CommandResult, EntryContext, Event, JsonCommand, Refused};
 use base::types::{Epoch, Incarnation, ServiceId, TaskId, Term, WorkerId};
 use base::view::Memory;
 use cluster::{TestCluster, TestCommand};
-use crate::command::WorkerRegistration;
-use crate::{Command, PutCondition};
 use scheduler::model::{LeaderContext, Status, Task, Worker};
 use scheduler::{Change, reconcile};
 use service::spec::Amounts;

@@ -1,10 +1,10 @@
 //! Tests of secrets in tasks: waiting for them, fixed versions, refused removals.
 
 use super::*;
+use crate::secret::Version;
 use ::secrets::KeyPair;
 use ::secrets::seal::{DataKey, SealContext, seal_for};
 use base::types::NodeId;
-use crate::secret::Version;
 use scheduler::Explainer;
 use service::spec::SecretMount;
 

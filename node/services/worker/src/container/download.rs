@@ -58,7 +58,10 @@ impl Download {
     pub(super) fn take(mut self, piece: &[u8]) -> Result<Self, ExecutorError> {
         let left = self.left.checked_sub(piece.len() as u64);
         self.left = left.ok_or_else(|| {
-            permanent_error(format!("{} is larger than the size in its manifest", self.what))
+            permanent_error(format!(
+                "{} is larger than the size in its manifest",
+                self.what
+            ))
         })?;
         self.hasher.update(piece);
         let written = self.writer.write_all(piece);

@@ -92,10 +92,7 @@ impl Execs {
         let mut all = lock(&self.all);
         let running = all.values().filter(|exec| exec.end.is_none()).count();
         if running >= RUNNING_MAX || all.len() >= KEPT_MAX {
-            let error = Error::new(
-                Code::Overloaded,
-                "this worker has too many `exec` sessions",
-            );
+            let error = Error::new(Code::Overloaded, "this worker has too many `exec` sessions");
             return Err(error.hint("retry when some have exited"));
         }
         all.insert(
@@ -333,10 +330,11 @@ impl ProcessExecutor {
 }
 
 pub(crate) fn not_found(task: TaskId, id: u64) -> Error {
-    let error = Error::new(Code::NotFound, format!("task {task} has no exec session {id}"));
-    error.hint(
-        "a session is dropped when its worker restarts, or its output is not read for 30 s",
-    )
+    let error = Error::new(
+        Code::NotFound,
+        format!("task {task} has no exec session {id}"),
+    );
+    error.hint("a session is dropped when its worker restarts, or its output is not read for 30 s")
 }
 
 fn page(file: &Path, offset: u64) -> io::Result<Vec<u8>> {

@@ -52,7 +52,11 @@ async fn only_a_caller_that_knows_the_incarnation_may_restart_a_worker_or_run_pr
         ("POST /v1/restart", own ^ 1, "only managers"),
         ("POST /v1/tasks/1/exec", own ^ 1, "only managers"),
         ("GET /v1/tasks/1/exec/5", own ^ 1, "only managers"),
-        ("GET /v1/tasks/1/exec/5", own, "task 1 has no exec session 5"),
+        (
+            "GET /v1/tasks/1/exec/5",
+            own,
+            "task 1 has no exec session 5",
+        ),
         ("POST /v1/tasks/2/exec", own, "task 2 is not running"),
         ("POST /v1/tasks/1/exec/5", own, "the input must be JSON"),
         ("GET /v1/restart", own, "unknown path"),

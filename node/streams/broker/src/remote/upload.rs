@@ -257,7 +257,9 @@ impl Uploader {
                     .shared
                     .metrics
                     .report_corruption("remote storage");
-                return Err(Error::Failed("the data read back differs from the data written".to_owned()));
+                return Err(Error::Failed(
+                    "the data read back differs from the data written".to_owned(),
+                ));
             }
         }
         Ok(())

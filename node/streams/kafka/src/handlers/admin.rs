@@ -173,7 +173,10 @@ pub(crate) async fn delete_topics(
                 }
             }
             (None, ..) => refuse(ErrorCode::UnknownTopicId, "there is no topic with this id"),
-            (Some(_), ..) => refuse(ErrorCode::InvalidRequest, "specify a topic name or a topic id, not both"),
+            (Some(_), ..) => refuse(
+                ErrorCode::InvalidRequest,
+                "specify a topic name or a topic id, not both",
+            ),
         };
         let (error_code, error_message) = outcome(&deleted);
         let name = name.or_else(|| known.cloned());

@@ -159,7 +159,8 @@ async fn reassign_topic(
             .topics(Some(std::slice::from_ref(&topic.name)));
         for (index, now) in (0..).zip(known.iter().flat_map(|topic| &topic.partitions)) {
             if matches!(wanted.get(&index), Some(Some(brokers)) if brokers.len() != now.wanted) {
-                let message = format!("the replication factor of partition {index} cannot be changed");
+                let message =
+                    format!("the replication factor of partition {index} cannot be changed");
                 return refuse(ErrorCode::InvalidReplicationFactor, message);
             }
         }

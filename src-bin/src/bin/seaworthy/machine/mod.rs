@@ -101,9 +101,10 @@ pub(crate) async fn follow_address(worker_dir: &Path, listen: &str) -> Result<()
     };
     let result = setup.follow_address(&mut record).await;
     match result {
-        Ok(()) if record.has_moved => {
-            Err(Error::local("the worker is restarting at its new address", ""))
-        }
+        Ok(()) if record.has_moved => Err(Error::local(
+            "the worker is restarting at its new address",
+            "",
+        )),
         // An operator may have edited the settings by hand.
         Err(error) if is_recorded => Err(error),
         _ => Ok(()),

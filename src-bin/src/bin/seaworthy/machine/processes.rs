@@ -77,10 +77,7 @@ impl Processes {
         for Node { role, child, .. } in lock(&self.nodes).iter_mut() {
             if let Ok(Some(status)) = child.try_wait() {
                 let hint = "fix the error printed above, then rerun the command to resume";
-                return Err(Error::local(
-                    format!("the {role} exited ({status})"),
-                    hint,
-                ));
+                return Err(Error::local(format!("the {role} exited ({status})"), hint));
             }
         }
         Ok(())
@@ -99,9 +96,7 @@ impl Processes {
                 let Ok(Some(status)) = child.try_wait() else {
                     continue;
                 };
-                crate::print_error(&format!(
-                    "the {role} exited ({status}); restarting it\n"
-                ));
+                crate::print_error(&format!("the {role} exited ({status}); restarting it\n"));
                 match command.spawn() {
                     Ok(next) => *child = next,
                     Err(error) => crate::print_error(&format!("cannot start it: {error}\n")),

@@ -10,8 +10,8 @@ use super::requires_auth;
 use crate::group::{Control, ControlResult};
 use crate::startup::bootstrap::find_older_cluster;
 use base::types::Role;
-use manager_api::Condition;
 use host::Host;
+use manager_api::Condition;
 use rt::Instant;
 use std::time::Duration;
 

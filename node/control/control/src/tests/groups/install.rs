@@ -29,7 +29,9 @@ async fn other_groups_go_on_while_one_installs_a_snapshot() {
         let met = thread.run(move || _ = barrier.wait());
         env.clock.timeout(WAIT_TIMEOUT, met).await.unwrap().unwrap();
     };
-    let reported = follower.groups.report_corruption(LARGE, "a test".to_owned());
+    let reported = follower
+        .groups
+        .report_corruption(LARGE, "a test".to_owned());
     reported.await.unwrap();
     meet().await;
     // The second is more than the backlog that all groups share.

@@ -116,7 +116,8 @@ pub fn recovered(
     json["unusable_replicas"] = json!(recovered.unusable);
     let unusable = recovered.unusable.iter();
     let mut losses: String = unusable.map(|why| format!("not usable: {why}\n")).collect();
-    let missing = "no usable replica found in these directories; also pass any damaged-* subdirectories";
+    let missing =
+        "no usable replica found in these directories; also pass any damaged-* subdirectories";
     losses += &topics::describe_losses(&recovered.losses, missing);
     let Some((created, partitions)) = recovered.cluster else {
         return CommandOutput::of_check(json, text + &losses + LOSS_NOT_ACCEPTED, false);
@@ -292,8 +293,7 @@ fn next_steps(config: &Config, created: &Created, partitions: &[RestoredPartitio
     if !partitions.is_empty() {
         text += "Only this manager has the topics, until `seaworthy topic ls` shows no missing replicas.\n";
         if config.listen.kafka.is_none() {
-            text +=
-                "WARNING: it serves and replicates them only if `listen.kafka` is set.\n";
+            text += "WARNING: it serves and replicates them only if `listen.kafka` is set.\n";
         }
     }
     if !created.from.adopts_workers {

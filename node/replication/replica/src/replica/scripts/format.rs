@@ -1,7 +1,7 @@
 //! The effects of a replica in words.
 
 use super::cluster::is_empty;
-use crate::replica::{Response, Effect, Failure, Notice, Replica, Write};
+use crate::replica::{Effect, Failure, Notice, Replica, Response, Write};
 use crate::testing::TextMap;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
@@ -65,7 +65,8 @@ fn notice_text(notice: &Notice<TextMap>) -> String {
         Notice::Response(request, Response::Confirmed) => {
             format!("answers request {}: the change is confirmed", request.0)
         }
-        Notice::Response(request, Response::Failed(failure)) | Notice::ReadFailed(request, failure) => {
+        Notice::Response(request, Response::Failed(failure))
+        | Notice::ReadFailed(request, failure) => {
             format!("answers request {}: {}", request.0, failure_text(*failure))
         }
         Notice::ReadsReady(reads) => {
