@@ -150,3 +150,24 @@ def test_an_abort_crosses_a_tunnel_as_a_reset(cluster):
         ends[aborting].close()
         with pytest.raises(ConnectionResetError):
             ends[1 - aborting].recv(1)
+
+
+@pytest.mark.parametrize("caller", ["app", "db"], ids=["kernel", "proxy"])
+def test_a_firewall_reload_leaves_no_client_waiting(new_cluster, caller):
+    cluster = new_cluster(size=1)
+    registry.push("library/box:latest", registry.Layer(), StopSignal="SIGKILL")
+    cluster.apply(STACK)
+    m1 = cluster["m1"]
+    stack = Stack(m1)
+    idle, (client, server) = stack.connect(caller), stack.connect(caller)
+    was_forwarded = is_forwarded(*idle)
+    is_forwarded(client, server)
+    m1.kill("worker", signal.SIGSTOP)
+    m1.inside("nft flush ruleset")
+    server.send(b"response")
+    time.sleep(0.5)
+    m1.kill("worker", signal.SIGCONT)
+    with contextlib.suppress(ConnectionResetError):
+        assert client.recv(8) == b"response"
+    until("the rules are restored", lambda: "forwarded" in m1.inside("nft list ruleset"))
+    assert is_forwarded(*idle) == was_forwarded

@@ -198,9 +198,10 @@ impl Handshakes {
         }
     }
 
-    /// Resets a client whose connection to `name` conntrack has forgotten. A reset needs the exact
-    /// sequence number, which only the client knows. An unexpected SYN makes it send an ACK (RFC
-    /// 5961), which now reaches the proxy's listener, and the kernel responds with the reset.
+    /// Resets a client if the other end of its connection to `name` is gone, or if conntrack has
+    /// forgotten it. A reset needs the exact sequence number, which only the client knows. An
+    /// unexpected SYN makes it send an ACK (RFC 5961). A live server ignores that; a kernel without
+    /// the connection responds with the reset.
     pub(crate) fn provoke_reset(&self, client: SocketAddrV4, name: SocketAddrV4) {
         let mut header = vec![0; TCP_HEADER_BYTES];
         header[12..14].copy_from_slice(&[5 << 4, SYN_AND_ACK]);

@@ -1,7 +1,9 @@
 //! The network of one worker: its containers, and the bridge and the rules that follow from them.
 
+use crate::conntrack::Conntrack;
 use crate::control::Caller;
 use crate::firewall::Firewalls;
+use crate::handshake::Handshakes;
 use crate::host::Host;
 use crate::rules::Rules;
 use crate::subnet::{CONTAINERS_MAX, Subnet, veth};
@@ -12,6 +14,7 @@ use base::types::TaskId;
 use rt::net::BoxFuture;
 use rt::{Clock, Env, TaskGroup};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
@@ -162,9 +165,31 @@ impl Bridge {
         // Only now: the worker's own rules must separate the networks first.
         if is_missing {
             Firewalls::open(&self.host, device.subnet, None).await;
+            if !wanted.containers.is_empty()
+                && let Err(error) = self.reset_broken_connections(device.subnet).await
+            {
+                tracing::warn!(%error, "cannot check the open connections of containers");
+            }
         }
         device.applied = Some(wanted);
         Ok((device.subnet, device.mtu))
+    }
+
+    /// While the NAT rules are missing, a response arrives untranslated, and its server gets a
+    /// reset. The client learns nothing of that, and would wait for the response forever.
+    async fn reset_broken_connections(&self, subnet: Subnet) -> io::Result<()> {
+        let handshakes = Handshakes::new(&self.clock, subnet.gateway())?;
+        let reset = move || {
+            for flow in Conntrack::open()?.open_flows()? {
+                let (client, server) = (flow.client.ip(), flow.destination.ip());
+                let is_container = subnet.0.contains(client) && *client != subnet.gateway();
+                if is_container && !subnet.0.contains(server) {
+                    handshakes.provoke_reset(flow.client, flow.destination);
+                }
+            }
+            Ok(())
+        };
+        self.host.on_thread(reset).await
     }
 
     /// Takes a subnet. The proxy serves its gateway.
