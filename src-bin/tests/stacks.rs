@@ -121,7 +121,12 @@ fn creates(shell: &Shell) {
     shell.assert_output("apply -f c.yaml", 4, "belongs to no stack");
     shell.run("service rm shop-web", 0);
     shell.assert_output("apply -f c.yaml --dry-run", 0, "shop-web would be created");
-    shell.assert_output("apply -f c.yaml --dry-run", 0, "tasks would start");
+    let planned = shell.run("apply -f c.yaml --dry-run", 0);
+    // The secret of `web` does not exist yet.
+    assert!(
+        planned.contains("tasks would start") && !planned.contains("pending"),
+        "{planned}"
+    );
     shell.run("stack rm shop", 3);
     shell.assert_output("apply -f c.yaml", 1, "shop-set-up has failed");
     shell.assert_output("apply -f c.yaml", 1, "shop-set-up restarted");

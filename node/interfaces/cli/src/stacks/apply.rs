@@ -11,6 +11,7 @@ use crate::services::{
 };
 use crate::stacks::args::ApplyStack;
 use crate::stacks::build::StackImages;
+use crate::stacks::successor::{check_project_dirs, is_in_the_way, keep_settings_without_keys};
 use crate::stacks::{
     remove_service, replication, secrets as stack_secrets, services_with_prefix, unchanged,
 };
@@ -34,7 +35,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use rt::Instant;
 use serde_json::{Value, json};
 use service::Spec;
-use service::spec::PortMode;
+use service::spec::{Mode, PortMode};
 use service::status::Phase;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -101,7 +102,8 @@ pub(crate) async fn run(
 ) -> Result<Exit, Error> {
     let (stack, mut specs) = read(options, context)?;
     if let Some(replicas) = options.replicas {
-        specs.iter_mut().for_each(|spec| spec.replicas = replicas);
+        let replicated = specs.iter_mut().filter(|spec| spec.mode != Mode::Global);
+        replicated.for_each(|spec| spec.replicas = replicas);
     }
     let mut run = Run {
         options,
@@ -528,16 +530,27 @@ impl Run<'_> {
     /// Adds the scheduler's plan to the change that was reported last. The cluster plans against
     /// its current state, without the earlier steps, so it may reject a valid specification.
     async fn report_placement(&mut self, spec: &Spec) {
-        let call = Call::<PlanService>::new().body(spec);
-        let text = match self.remote.call(call).await {
-            Ok((plan, json)) => {
+        // No task can be placed before its secrets exist, or while a removed one has its ports.
+        let needs_earlier_step = self.changes.iter().any(|change| {
+            let is_used = || spec.secret_names().any(|name| change["name"] == **name);
+            change["kind"] == "secret" && is_used()
+                || change["kind"] == "service" && change["action"] == "removed"
+        });
+        let plan = if needs_earlier_step {
+            None
+        } else {
+            let call = Call::<PlanService>::new().body(spec);
+            self.remote.call(call).await.ok()
+        };
+        let text = match plan {
+            Some((plan, json)) => {
                 if let Some(change) = self.changes.last_mut() {
                     change["plan"] = json;
                 }
                 let rollout = if plan.rollout { "rollout: " } else { "" };
                 format!("{rollout}{}", explain::placement_text(&plan))
             }
-            Err(_) => "task placement is not known in advance".to_owned(),
+            None => "task placement is not known in advance".to_owned(),
         };
         if self.output == Output::Table {
             for line in text.lines() {
@@ -713,68 +726,6 @@ fn other_owner(volume: &VolumeInfo, stack: &str) -> Option<String> {
     }
     let owner = volume.stack.as_ref().filter(|owner| *owner != stack)?;
     Some(format!("has the files of stack {owner}"))
-}
-
-/// `./d/sub` is a volume of its own, but a part of that of `./d` if the file mounts both. A change
-/// between the two must not hide what tasks have written.
-fn check_project_dirs(old: &Spec, new: &Spec) -> Result<(), Error> {
-    for was in old.volumes.iter().filter(|mount| mount.no_copy) {
-        let now = new
-            .volumes
-            .iter()
-            .find(|mount| mount.no_copy && mount.target == was.target);
-        if let Some(now) = now.filter(|now| now.volume != was.volume && now.subpath != was.subpath)
-        {
-            return Err(Error::usage(
-                format!(
-                    "{} has the files of {} in volume {}, but would get volume {}: nested directories share the volume of the outer one",
-                    old.name, was.target, was.volume, now.volume
-                ),
-                "save the files with `volume export`, remove the service, and apply again",
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Keeps what operators have set with `service update`, and what a Compose file cannot say.
-fn keep_settings_without_keys(new: &mut Spec, old: &Spec) {
-    if new.builtin.is_some() {
-        return;
-    }
-    if new.image.is_none() {
-        new.upstreams.clone_from(&old.upstreams);
-        new.cluster_dns = old.cluster_dns;
-    }
-    if new.is_reachable() {
-        new.traffic.clone_from(&old.traffic);
-        (new.feature, new.slo) = (old.feature.clone(), old.slo);
-    }
-    new.class = old.class;
-    new.lease |= old.lease && !old.needs_lease();
-    // The file decides on the order of an update, which may not allow a ramp.
-    new.update.ramp.clone_from(&old.update.ramp);
-    if new.update.ramp.is_some() && new.check().is_err() {
-        new.update.ramp = None;
-    }
-}
-
-/// Whether `new` cannot run beside `old`, as after a service was renamed.
-fn is_in_the_way(old: &Spec, new: &Spec) -> bool {
-    let has_volume = |name: &String| old.volumes.iter().any(|mount| mount.volume == *name);
-    // A former member of its cluster would keep the name, and serve clients from other data.
-    let stack = new.stack.as_deref().unwrap_or_default();
-    let is_old_name = |alias: &String| old.name == format!("{stack}-{alias}");
-    old.port_conflict(new).is_some()
-        || (new.builtin.is_some() && new.container.aliases.iter().any(is_old_name))
-        || new
-            .host_ports()
-            .iter()
-            .any(|port| old.host_ports().contains(port))
-        || new
-            .volumes
-            .iter()
-            .any(|mount| !mount.shared && has_volume(&mount.volume))
 }
 
 #[cfg(test)]

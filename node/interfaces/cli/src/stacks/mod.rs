@@ -5,6 +5,7 @@ pub mod args;
 mod build;
 mod replication;
 mod secrets;
+mod successor;
 
 use crate::services::{logs, of, task_table, visible_tasks, wait_until_removed};
 use crate::stacks::args::Stack;
