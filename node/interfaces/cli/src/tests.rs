@@ -647,7 +647,7 @@ async fn context_selects_the_cluster() {
     assert_eq!(fake.run("lease revoke 3 --context prod").await.code, 0);
     let other = fake.run("lease revoke 3 --context other").await;
     assert!(
-        other.code == 2 && other.err.contains("no context other"),
+        other.code == 2 && other.err.contains("context other not found"),
         "{}",
         other.err
     );

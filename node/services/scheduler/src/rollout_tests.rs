@@ -220,6 +220,9 @@ fn a_rollout_waits_as_long_as_the_health_check_does() {
     for check in checks {
         for (start_ms, expected) in [(390_000, [0, 1]), (600_000, [1, 0])] {
             let mut world = updated(1, 2, check);
+            for id in 1..=2 {
+                world.worker(WorkerId(id)).containers = true;
+            }
             world.start_ms = start_ms;
             world.run(700_000);
             assert_eq!(running(&world), expected, "starts in {start_ms} ms");

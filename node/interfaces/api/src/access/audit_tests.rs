@@ -114,7 +114,7 @@ async fn refusals_are_recorded_at_a_limited_rate_and_only_for_admins() {
         "access.refused",
         r#""user":"shop""#,
         "from 127.0.0.1:",
-        "GET /v1/audit: this needs",
+        "GET /v1/audit: permission denied",
     ] {
         assert!(text.contains(part), "{text}");
     }
