@@ -183,7 +183,8 @@ impl Bridge {
             for flow in Conntrack::open()?.open_flows()? {
                 let (client, server) = (flow.client.ip(), flow.destination.ip());
                 let is_container = subnet.0.contains(client) && *client != subnet.gateway();
-                if is_container && !subnet.0.contains(server) {
+                let is_translated = subnet.names().contains(server) || !subnet.0.contains(server);
+                if is_container && is_translated {
                     handshakes.provoke_reset(flow.client, flow.destination);
                 }
             }
