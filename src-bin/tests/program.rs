@@ -29,10 +29,8 @@ fn code_and_output(output: Output) -> (i32, String, String) {
 
 #[test]
 fn results_go_to_stdout_and_errors_to_stderr() {
-    assert_eq!(
-        run("version"),
-        (0, "seaworthy 0.1.0\n".into(), String::new())
-    );
+    let version = concat!("seaworthy ", env!("CARGO_PKG_VERSION"), "\n");
+    assert_eq!(run("version"), (0, version.into(), String::new()));
     let (code, out, err) = run("kv put a");
     assert_eq!((code, out.as_str()), (2, ""));
     assert!(err.contains("<VALUE>"), "{err}");

@@ -572,7 +572,8 @@ async fn invalid_command_lines_are_usage_errors() {
         assert!(!typed.err.is_empty());
     }
     assert_eq!(fake.run("--help").await.code, 0);
-    assert_eq!(fake.run("version").await.out, "seaworthy 0.1.0\n");
+    let version = concat!("seaworthy ", env!("CARGO_PKG_VERSION"), "\n");
+    assert_eq!(fake.run("version").await.out, version);
     assert_eq!(fake.run("dev").await.code, 1, "there is no host in a test");
     for shell in ["bash", "zsh", "fish"] {
         let typed = fake.run(&format!("completion {shell}")).await;
