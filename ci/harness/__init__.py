@@ -10,6 +10,7 @@
     registry   an image registry, with images made from Debian's packages
     applications  WordPress and others, with clients that check their writes
     databases  PostgreSQL, MariaDB and SQLite, with writers and integrity checks
+    laptop     the CLI outside the cluster, and writers of keys and records that use it
     clients    raw HTTP, gRPC and Kafka clients
     measure    CPU time, memory, and result tables
 """
