@@ -409,7 +409,7 @@ fn commands(run: &Report) -> String {
         .as_ref()
         .map_or(0, |timeline| timeline.start_us);
     let mut out =
-        "The production command line, run inside the simulation with all nodes in `--endpoints`.\n"
+        "The production CLI, run inside the simulation with all nodes in `--endpoints`.\n"
             .to_owned();
     for command in &run.commands {
         let at_s = start_us as f64 / 1e6 + command.at_ms as f64 / 1e3;
