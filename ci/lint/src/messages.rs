@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 /// Words in the attributes of a type that is decoded.
 const DECODED: [&str; 5] = ["Deserialize", "Message", "Oneof", "Enumeration", "repr"];
 /// Crates whose formats are defined by other projects.
-const FOREIGN: [&str; 4] = ["compose", "etcd", "kafka", "registry"];
+const FOREIGN: [&str; 5] = ["compose", "etcd", "etcd-protocol", "kafka", "registry"];
 
 /// The lines for all decoded types of the product.
 pub fn all(tree: &Tree) -> BTreeSet<String> {

@@ -3,6 +3,7 @@
 use crate::encoding::{Received, Room};
 use crate::status::{CANCELLED, Code, REQUEST_TOO_LARGE, Status};
 use bytes::{Buf, Bytes, BytesMut};
+use etcd_protocol::{PREFIX_BYTES, frame};
 use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
@@ -12,8 +13,6 @@ use rt::budget::SMALL_BYTES;
 use std::future::poll_fn;
 use std::time::Duration;
 
-/// Bytes before each message: whether it is compressed, and its length.
-const PREFIX_BYTES: usize = 5;
 /// A call ends if the rest of a message takes longer to arrive, or if the client reads nothing of
 /// an answer for this long.
 pub(crate) const TRANSFER_MAX: Duration = Duration::from_secs(60);
@@ -187,18 +186,6 @@ impl Answer {
             }
         }
     }
-}
-
-/// A message with its length in front.
-pub(crate) fn frame(message: &impl Message) -> Vec<u8> {
-    let length = message.encoded_len();
-    let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
-    let length = u32::try_from(length).expect("the results of reads have limits");
-    framed.push(0);
-    framed.extend(length.to_be_bytes());
-    let encoded = message.encode(&mut framed);
-    encoded.expect("a vector grows");
-    framed
 }
 
 fn head() -> Response<()> {

@@ -14,6 +14,7 @@ use crate::txn::{is_serializable, txn_command, txn_response};
 use base::config::Limits;
 use base::types::Consistency;
 use bytes::Bytes;
+pub(crate) use etcd_protocol::signed;
 use kv::command::{Compact, Delete, Get, GetDone, Put, Selection, Target};
 use kv::{Access, command};
 use manager_api::ReadFreshness;
@@ -242,22 +243,4 @@ pub(crate) fn delete_response(
         deleted: signed(done.deleted),
         prev_kvs: done.prev.into_iter().map(KeyValue::from).collect(),
     }
-}
-
-impl From<command::KeyValue> for KeyValue {
-    fn from(kv: command::KeyValue) -> Self {
-        KeyValue {
-            key: kv.key,
-            create_revision: signed(kv.create_revision),
-            mod_revision: signed(kv.mod_revision),
-            version: signed(kv.version),
-            value: kv.value,
-            lease: kv.lease.cast_signed(),
-        }
-    }
-}
-
-/// Revisions and counts never reach 2^63.
-pub(crate) fn signed(number: u64) -> i64 {
-    i64::try_from(number).unwrap_or(i64::MAX)
 }

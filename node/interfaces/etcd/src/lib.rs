@@ -5,10 +5,9 @@
 //! 1. [`server`]: connections, their limits, and the way of a call to its handler in `services`.
 //!    `grpc`: messages and statuses on an HTTP/2 stream. `gateway`: the same as JSON over HTTP/1.1.
 //!    `encoding` hides the difference. `authority` repairs a header. `health`: probes.
-//! 2. `messages`: etcd's messages, also as `json`. `status`: its errors, word for word.
+//! 2. [`messages`], from `etcd-protocol`, also as `json`. `status`: etcd's errors, word for word.
 //! 3. `kv` and `txn`, `watch` and `batch`, `lease`, `cluster` and `snapshot`, `election`, `auth`:
 //!    the services of etcd. `access`: who may do what.
-//! 4. [`source`]: the other direction, a client that reads a real etcd for an import.
 //!
 //! # Rules
 //!
@@ -36,18 +35,17 @@ mod health;
 mod json;
 mod kv;
 mod lease;
-pub mod messages;
 mod namespace;
 pub mod server;
 mod services;
 mod snapshot;
-pub mod source;
 mod status;
 #[cfg(test)]
 mod tests;
 mod txn;
 mod watch;
 
+pub use etcd_protocol::messages;
 pub use gateway::METHODS;
 pub use server::{Options, serve};
 

@@ -4,6 +4,9 @@ use base::types::TaskId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// Maximum size of a page, bytes. A shorter page reaches to the end of the log.
+pub const PAGE_BYTES_MAX: u64 = 256 << 10;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum OutputStream {

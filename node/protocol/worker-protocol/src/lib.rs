@@ -7,11 +7,12 @@
 //! Reading order: [`Call`] and [`Reply`], here; [`assignment`], what a worker must run; [`report`],
 //! what it tells managers; [`volume`], how managers reach the files of volumes.
 //! [`preparation`] is what a worker gets ready in advance.
-//! [`floating_ip`] is an address that moves.
+//! [`floating_ip`] is an address that moves. [`config`] is how a worker is started.
 //! Plain data: no scheduler, no state, no network.
 
 pub mod assignment;
 pub mod balancer;
+pub mod config;
 pub mod floating_ip;
 pub mod image_source;
 pub mod image_upload;

@@ -105,7 +105,6 @@
 //!   `logs`).
 
 mod agent;
-pub mod config;
 pub mod container;
 pub mod core;
 pub mod disk;
@@ -126,9 +125,9 @@ mod traffic;
 mod transfer;
 pub mod tree;
 
-pub use config::WorkerConfig;
 pub use core::Worker;
 pub use running::{RunningWorker, StartError, start, start_with_mounter};
 pub use traffic::proxy_handle::ProxyHandle;
+pub use worker_protocol::config::{self, WorkerConfig};
 #[cfg(test)]
 mod tests;

@@ -2,56 +2,12 @@
 //! it for Linux.
 
 use base::types::TaskId;
-use ipnet::Ipv4Net;
 use rt::net::BoxFuture;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::sync::Arc;
 use worker_protocol::assignment::Assignment;
-
-/// Prefix length of the subnet that each worker of a machine takes.
-pub const SUBNET_PREFIX_LEN: u8 = 20;
-
-#[derive(Clone, Debug, Default)]
-pub struct NetworkConfig {
-    pub mode: NetworkMode,
-    /// Whether the operator has chosen where ports are published. Then `0.0.0.0` means only IPv4.
-    pub has_publish_address: bool,
-}
-
-/// Which network the operator wants for containers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum NetworkMode {
-    /// A bridge if the machine allows it. Otherwise a worker that runs as root refuses containers,
-    /// and any other gives them the network of the machine.
-    #[default]
-    Auto,
-    /// A bridge if the machine allows it, otherwise the network of the machine. For `dev`.
-    BridgeOrHost,
-    Host,
-    /// A bridge with a subnet of this range. The worker does not start if it cannot have one.
-    Bridge(Ipv4Net),
-}
-
-impl FromStr for NetworkMode {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let is_usable = |range: Ipv4Net| {
-            (8..=SUBNET_PREFIX_LEN).contains(&range.prefix_len())
-                && matches!(range.addr().octets()[0], 1..=126 | 128..=223)
-        };
-        match (text, text.parse()) {
-            ("auto", _) => Ok(NetworkMode::Auto),
-            ("host", _) => Ok(NetworkMode::Host),
-            (_, Ok(range)) if is_usable(range) => Ok(NetworkMode::Bridge(range.trunc())),
-            _ => Err(format!(
-                "use auto, host, or unused IPv4 addresses from /8 to /{SUBNET_PREFIX_LEN}, such as 172.30.0.0/16"
-            )),
-        }
-    }
-}
+pub use worker_protocol::config::{NetworkConfig, NetworkMode, SUBNET_PREFIX_LEN};
 
 /// How the containers of a worker are connected.
 #[derive(Clone)]

@@ -40,8 +40,11 @@ const PARTS: [(&str, &[&str]); 4] = [
         "replication",
         &["replica", "host", "wal", "store", "control"],
     ),
-    ("keys", &["kv", "state", "etcd"]),
-    ("services", &["scheduler", "service", "fleet", "worker"]),
+    ("keys", &["kv", "state", "etcd", "etcd-protocol"]),
+    (
+        "services",
+        &["scheduler", "service", "fleet", "worker", "oci"],
+    ),
     ("streams", &["broker", "stream", "stream-log", "topics"]),
 ];
 /// Further crates whose tests run these parts in their own process.

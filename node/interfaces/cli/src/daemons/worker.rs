@@ -7,8 +7,9 @@ use client::remote;
 use service::spec::Amounts;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use worker::WorkerConfig;
-use worker::network::{NetworkConfig, NetworkMode};
+use worker_protocol::config::{
+    IMAGE_BYTES_MAX, NetworkConfig, NetworkMode, SECRETS_DIR, WorkerConfig,
+};
 use worker_protocol::report::MachineInfo;
 
 /// Environment variable with a join token.
@@ -101,7 +102,7 @@ pub struct Start {
     #[arg(long, value_name = "BYTES", value_parser = memory_bytes)]
     pub disk_reserve: Option<u64>,
     /// Directory for task secrets; must be in memory (tmpfs), never on disk
-    #[arg(long, value_name = "DIR", default_value = worker::files::secret_files::BASE)]
+    #[arg(long, value_name = "DIR", default_value = SECRETS_DIR)]
     pub secrets_dir: PathBuf,
     /// Stop all tasks when the worker stops
     #[arg(long)]
@@ -217,9 +218,7 @@ pub(super) fn worker_options(start: Start, token: Option<String>) -> Result<Work
         },
         runtime: start.runtime,
         registry_credentials: start.registry_credentials,
-        image_bytes_max: start
-            .image_size_max
-            .unwrap_or(worker::container::IMAGE_BYTES_MAX),
+        image_bytes_max: start.image_size_max.unwrap_or(IMAGE_BYTES_MAX),
         disk_reserve_bytes: start.disk_reserve,
         secrets_dir: start.secrets_dir,
         log: start.log,

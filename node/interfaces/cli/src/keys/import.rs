@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use client::remote::Remote;
-use etcd::source::{PemFile, PemFiles, Source};
+use etcd_protocol::source::{PemFile, PemFiles, Source};
 use kv::command::KeyValue;
 use kv::site::ImportPage;
 use serde_json::json;

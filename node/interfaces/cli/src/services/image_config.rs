@@ -5,9 +5,9 @@ use crate::Context;
 use blueprint::{Image, Inspection};
 use client::remote::Remote;
 use futures::{StreamExt, stream};
+use oci::{image_config, is_in_registry};
 use rt::Images;
 use std::collections::BTreeSet;
-use worker::container::{image_config, is_in_registry};
 
 /// Enough for a large stack, so that a network that drops packets costs only one timeout.
 const INSPECTIONS_MAX: usize = 32;

@@ -8,11 +8,11 @@ use client::remote::Remote;
 use compose::project::Upload;
 use compose::{anonymous_volume, is_mounted};
 use futures::{StreamExt, stream};
+use oci::is_tag;
 use rt::Images;
 use service::Spec;
 use service::spec::{Mount, REPLICATE_LABEL};
 use std::collections::BTreeMap;
-use worker::container::is_tag;
 
 /// The images of `specs` are already pinned. Without `registries`, none is asked.
 pub(super) async fn add(

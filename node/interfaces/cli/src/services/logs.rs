@@ -6,6 +6,7 @@ use crate::services::silent_workers::SilentWorkers;
 use crate::{Context, Error, Exit, Output, stacks, table};
 use api_types::Call;
 use api_types::logs::OutputStream;
+use api_types::logs::PAGE_BYTES_MAX;
 use api_types::operations::{ListServiceTasks, ShowTask, ShowTaskLogs};
 use api_types::params::{SERVICE, SINCE_MS_AGO, SINCE_OFFSET, STREAM, TAIL, TASK, TIMESTAMPS};
 use api_types::services::TaskInfo;
@@ -16,7 +17,6 @@ use client::remote::Remote;
 use service::name_and_slot;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use worker::files::logs::PAGE_BYTES_MAX;
 
 /// Poll interval of `--follow`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

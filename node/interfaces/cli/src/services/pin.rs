@@ -10,12 +10,12 @@ use clap::{Args, ValueEnum};
 use client::remote::Remote;
 use compose::project::Upload;
 use futures::{StreamExt, stream};
+use oci::{is_in_registry, is_tag, pin};
 use rt::{Images, images};
 use serde_json::{Value, json};
 use service::{Spec, uploaded};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use worker::container::{is_in_registry, is_tag, pin};
 
 pub(super) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Requests to registries at the same time.

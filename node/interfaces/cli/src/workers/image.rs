@@ -9,12 +9,12 @@ use api_types::operations::{PruneImages, ShowImages};
 use api_types::params::ON_NODE;
 use clap::Subcommand;
 use client::remote::Remote;
+use oci::saved_image::{PART_BYTES, SavedImage};
 use operator::images::Upload;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
-use worker::container::saved_image::{PART_BYTES, SavedImage};
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Image {

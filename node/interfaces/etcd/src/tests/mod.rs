@@ -9,9 +9,9 @@ mod limits;
 mod server;
 
 use crate::messages::*;
-use crate::source::{PemFiles, Source};
 use access::AuthMode;
 use bytes::Bytes;
+use etcd_protocol::source::{PemFiles, Source};
 use identity::{ApiKey, Grants};
 use server::TestServer;
 use std::sync::Arc;

@@ -64,7 +64,7 @@ pub(super) fn check(
             "{what} has {length} bytes, expected {size}"
         )));
     }
-    digest.expect(&Digest::from_hasher(hasher), what)
+    Ok(digest.expect(&Digest::from_hasher(hasher), what)?)
 }
 
 /// Makes everything below `dir` durable. Syncs the whole file system with one call, which is much

@@ -16,15 +16,15 @@
 //! A container with a lease ends with its worker: the watchdog tells the runtime to kill the
 //! container before it kills the shim.
 //!
-//! Map: `image`, manifests and configurations (pure); `tree`, path lookup that stays inside a
+//! Map: the crate `oci`, manifests and configurations; `tree`, path lookup that stays inside a
 //! directory; `layers`, archives to directories; `stack`, their merged view; `store`, the cache,
 //! with `pull`, `serve`, `download`, `tar_split`, `collector`, `disk_pressure` and
 //! `files`; `locks`, limits on parallel pulls; `bundle`, the runtime's configuration (pure); `key`,
 //! names of containers; `start` and `health`, starts and health checks of containers; `exec`,
 //! programs of operators; `overlay`, root file systems without a copy; `mounts`; `seccomp`, the
 //! filter for system calls; `network`, their namespaces and name files; `host`, what they get from
-//! the machine; [`shim`], their standard streams; [`image_config`]; `import`; `subpaths`; `copy`;
-//! `upload` and [`saved_image`], images without a registry; `eviction`; `network_volumes`;
+//! the machine; [`shim`], their standard streams; `import`; `subpaths`; `copy`;
+//! `upload`, images without a registry; `eviction`; `network_volumes`;
 //! `signals`.
 //!
 //! Caveats:
@@ -54,8 +54,6 @@ mod file_capabilities;
 mod files;
 mod health;
 mod host;
-mod image;
-pub mod image_config;
 mod import;
 pub(crate) mod key;
 mod layers;
@@ -65,7 +63,6 @@ mod network;
 mod network_volumes;
 mod overlay;
 mod pull;
-pub mod saved_image;
 mod seccomp;
 mod serve;
 pub mod shim;
@@ -80,8 +77,6 @@ mod tests;
 pub(crate) mod tree;
 mod upload;
 mod zstd;
-
-pub use image::{is_in_registry, is_tag, pin};
 
 use crate::core::types::RunningAttempt;
 use crate::executor::{CheckFuture, Executor, InputFuture};
@@ -102,6 +97,7 @@ use bundle::Bundle;
 use files::disk_error;
 use key::{Key, handle, parse_handle};
 use locks::{ImageLocks, Preparing};
+use oci::image;
 use rt::net::BoxFuture;
 use rt::process::ContainerRuntime;
 use rt::processes::{Command, ExitInfo, Freezing, ProcessId, Usage};
@@ -114,6 +110,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::{RECORD_FILE, Store, TaskImage};
 use worker_protocol::assignment::Assignment;
+pub use worker_protocol::config::IMAGE_BYTES_MAX;
 use worker_protocol::image_source::BlobRequest;
 use worker_protocol::image_upload::{UploadRequest, UploadStatus};
 use worker_protocol::report::Exit;
@@ -122,9 +119,6 @@ use worker_protocol::report::Exit;
 const KILLED: i32 = 128 + 9;
 /// Timeout of all runtime commands except running a container.
 const RUNTIME_TIME: Duration = Duration::from_secs(20);
-
-/// Default for the maximum unpacked size of an image, bytes.
-pub const IMAGE_BYTES_MAX: u64 = 16 << 30;
 
 /// What a worker needs to run containers.
 #[derive(Clone)]

@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_types, reason = "runs on an I/O thread")]
 
 use super::files::{disk_error, make_private, sync_tree, write_atomic};
-use super::image::{Config, Digest, Document, Source, pinned};
+use super::image::{Digest, Document, Source, manifest_of, pinned};
 use super::store::{HELD_FILE, LAYERS, MANIFESTS, ROOTFS, Store, UPLOADS, USED_FILE, scope};
 use super::{ContainerExecutor, on_io_thread, permanent_error, pull, temporary_error};
 use crate::image_cache::Need;
@@ -31,26 +31,6 @@ type Outcome = Result<UploadStatus, ExecutorError>;
 type Job = watch::Receiver<Option<Outcome>>;
 /// By image, until a request has taken the outcome.
 pub(super) type Jobs = Arc<Mutex<BTreeMap<String, Job>>>;
-
-/// The manifest of an uploaded image, and its diff ids. It depends only on the configuration, so
-/// the same build has the same digest however it was compressed. Stored references contain that
-/// digest: the text must never change.
-pub(super) fn manifest_of(config: &[u8]) -> Result<(Bytes, Vec<String>), ExecutorError> {
-    let parsed = serde_json::from_slice::<Config>(config).ok();
-    let diff_ids = parsed.and_then(|parsed| parsed.rootfs?.diff_ids);
-    let diff_ids =
-        diff_ids.ok_or_else(|| permanent_error("the image's configuration is invalid"))?;
-    let mut layers = Vec::new();
-    for id in &diff_ids {
-        let digest = Digest::parse(id)?;
-        layers.push(format!(
-            r#"{{"mediaType":"tar","digest":"{digest}","size":0}}"#
-        ));
-    }
-    let (digest, size, layers) = (Digest::of(config), config.len(), layers.join(","));
-    let text = format!(r#"{{"config":{{"digest":"{digest}","size":{size}}},"layers":[{layers}]}}"#);
-    Ok((text.into(), diff_ids))
-}
 
 impl ContainerExecutor {
     pub(super) async fn receive(

@@ -23,6 +23,7 @@
 
 use crate::files::log_index;
 use crate::files::log_writer::{Stamp, Stamps, lock_file, stamps_path};
+use api_types::logs::PAGE_BYTES_MAX;
 use bytes::Bytes;
 use rustix::fs::FallocateFlags;
 use std::fs::{self, File, OpenOptions};
@@ -39,8 +40,6 @@ const WORTH_BYTES_MIN: u64 = 64 << 10;
 const LAST_LOOKS_MAX: usize = 8;
 /// The end of the year 9999. A damaged file may have later times, which cannot be printed.
 const WALL_US_MAX: u64 = 253_402_300_799_000_000;
-/// Maximum size of a page, bytes. A shorter page reaches to the end of the log.
-pub const PAGE_BYTES_MAX: u64 = 256 << 10;
 
 /// An output stream of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

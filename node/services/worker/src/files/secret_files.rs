@@ -29,7 +29,7 @@ use std::sync::Arc;
 use worker_protocol::assignment::Assignment;
 
 /// Default directory of the files.
-pub const BASE: &str = "/dev/shm";
+pub const BASE: &str = worker_protocol::config::SECRETS_DIR;
 /// The environment variable with the directory of a task's secrets.
 pub(crate) const VARIABLE: &str = "SEAWORTHY_SECRETS";
 /// The directory of the secrets inside a container.

@@ -78,6 +78,15 @@ pub struct ExecutorError {
     pub message: String,
 }
 
+impl From<oci::Error> for ExecutorError {
+    fn from(error: oci::Error) -> Self {
+        ExecutorError {
+            is_permanent: error.is_permanent,
+            message: error.message,
+        }
+    }
+}
+
 /// A signal to a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signal {

@@ -153,7 +153,7 @@ async fn an_upload_sends_only_what_its_stack_lacks_and_the_newest_two_are_held()
         let layers = [archive(&[("lib", "1")]), archive(&[("version", version)])];
         let ids = layers.each_ref().map(|layer| Digest::of(layer).to_string());
         let config = Bytes::from(json!({ "rootfs": { "diff_ids": ids } }).to_string());
-        let digest = Digest::of(&upload::manifest_of(&config).unwrap().0);
+        let digest = Digest::of(&image::manifest_of(&config).unwrap().0);
         let (image, mut sent) = (format!("seaworthy.local/{stack}/app@{digest}"), 0);
         loop {
             let request = UploadRequest::Store {

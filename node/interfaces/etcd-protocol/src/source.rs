@@ -1,9 +1,8 @@
 //! A running etcd as the source of `seaworthy kv import`. It is only read. Errors are texts for
 //! the operator.
 
-use crate::grpc::frame;
-use crate::kv::signed;
 use crate::messages::*;
+use crate::{frame, signed};
 use bytes::{Buf, Bytes, BytesMut};
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};

@@ -1,9 +1,15 @@
-//! Configuration of a worker.
+//! Configuration of a worker. The CLI builds it from flags, without depending on the worker.
 
+use crate::report::MachineInfo;
+use ipnet::Ipv4Net;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use worker_protocol::report::MachineInfo;
+use std::str::FromStr;
 
+/// Default for the maximum unpacked size of an image, bytes.
+pub const IMAGE_BYTES_MAX: u64 = 16 << 30;
+/// Default directory for the secrets of tasks.
+pub const SECRETS_DIR: &str = "/dev/shm";
 const NAME_LEN_MAX: usize = 63;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,5 +63,48 @@ impl WorkerConfig {
             return Err("the worker has no CPU or no memory: set its capacity".to_owned());
         }
         Ok(())
+    }
+}
+
+/// Prefix length of the subnet that each worker of a machine takes.
+pub const SUBNET_PREFIX_LEN: u8 = 20;
+
+#[derive(Clone, Debug, Default)]
+pub struct NetworkConfig {
+    pub mode: NetworkMode,
+    /// Whether the operator has chosen where ports are published. Then `0.0.0.0` means only IPv4.
+    pub has_publish_address: bool,
+}
+
+/// Which network the operator wants for containers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum NetworkMode {
+    /// A bridge if the machine allows it. Otherwise a worker that runs as root refuses containers,
+    /// and any other gives them the network of the machine.
+    #[default]
+    Auto,
+    /// A bridge if the machine allows it, otherwise the network of the machine. For `dev`.
+    BridgeOrHost,
+    Host,
+    /// A bridge with a subnet of this range. The worker does not start if it cannot have one.
+    Bridge(Ipv4Net),
+}
+
+impl FromStr for NetworkMode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let is_usable = |range: Ipv4Net| {
+            (8..=SUBNET_PREFIX_LEN).contains(&range.prefix_len())
+                && matches!(range.addr().octets()[0], 1..=126 | 128..=223)
+        };
+        match (text, text.parse()) {
+            ("auto", _) => Ok(NetworkMode::Auto),
+            ("host", _) => Ok(NetworkMode::Host),
+            (_, Ok(range)) if is_usable(range) => Ok(NetworkMode::Bridge(range.trunc())),
+            _ => Err(format!(
+                "use auto, host, or unused IPv4 addresses from /8 to /{SUBNET_PREFIX_LEN}, such as 172.30.0.0/16"
+            )),
+        }
     }
 }

@@ -1,9 +1,7 @@
 //! Reads the output of `docker save`, or an OCI archive, for an upload. Call it on an I/O thread.
 #![expect(clippy::disallowed_types, reason = "runs on an I/O thread")]
 
-use super::image::{Config, DOCUMENT_BYTES_MAX, Digest};
-use super::tree::invalid;
-use super::upload::manifest_of;
+use super::image::{Config, DOCUMENT_BYTES_MAX, Digest, manifest_of};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::Value;
@@ -147,4 +145,8 @@ fn members(file: &File) -> io::Result<BTreeMap<String, Range<u64>>> {
         }
     }
     Ok(members)
+}
+
+fn invalid(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }

@@ -1,7 +1,7 @@
 //! Image references, manifests, layers and configurations. Pure.
 
-use crate::process::permanent_error;
-use crate::task::types::ExecutorError;
+use crate::{Error, permanent_error};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::Digest as _;
 use std::collections::BTreeMap;
@@ -13,13 +13,13 @@ const LAYERS_MAX: usize = 512;
 /// Maximum compressed size of all layers together, bytes.
 const LAYERS_BYTES_MAX: u64 = 32 << 30;
 /// Maximum size of a manifest, index or configuration, bytes.
-pub(super) const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
+pub const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
 /// The annotation with an image's name in the index of an OCI layout.
 const REF_NAME: &str = "org.opencontainers.image.ref.name";
 
 /// Where an image comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub enum Source {
     /// An OCI layout on this machine; with an image name if it contains several.
     Layout(PathBuf, Option<String>),
     /// A directory or an archive on this machine.
@@ -30,7 +30,7 @@ pub(super) enum Source {
 
 impl Source {
     /// Parses the image of a specification.
-    pub(super) fn parse(image: &str) -> Result<Source, ExecutorError> {
+    pub fn parse(image: &str) -> Result<Source, Error> {
         let absolute = |path: &str| {
             if path.starts_with('/') {
                 Ok(PathBuf::from(path))
@@ -82,13 +82,13 @@ pub fn pin(tag: &str, document: &[u8]) -> Option<String> {
 }
 
 /// The digest in a registry reference, if it has one.
-pub(super) fn pinned(reference: &str) -> Option<Result<Digest, ExecutorError>> {
+pub fn pinned(reference: &str) -> Option<Result<Digest, Error>> {
     let (_, digest) = reference.rsplit_once('@')?;
     Some(Digest::parse(digest))
 }
 
 /// The reference of another manifest in the same repository.
-pub(super) fn with_digest(reference: &str, digest: &Digest) -> String {
+pub fn with_digest(reference: &str, digest: &Digest) -> String {
     let unpinned = reference
         .split_once('@')
         .map_or(reference, |(name, _)| name);
@@ -102,11 +102,11 @@ pub(super) fn with_digest(reference: &str, digest: &Digest) -> String {
 /// A SHA-256 digest in hex. Other kinds are not supported.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(super) struct Digest(String);
+pub struct Digest(String);
 
 impl Digest {
     /// Parses `sha256:HEX`.
-    pub(super) fn parse(text: &str) -> Result<Digest, ExecutorError> {
+    pub fn parse(text: &str) -> Result<Digest, Error> {
         let hex = text.strip_prefix("sha256:").unwrap_or_default();
         let is_hex = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
         if hex.len() == 64 && hex.bytes().all(is_hex) {
@@ -118,21 +118,21 @@ impl Digest {
         }
     }
 
-    pub(super) fn of(bytes: &[u8]) -> Digest {
+    pub fn of(bytes: &[u8]) -> Digest {
         Digest::from_hasher(sha2::Sha256::new_with_prefix(bytes))
     }
 
-    pub(super) fn from_hasher(hasher: sha2::Sha256) -> Digest {
+    pub fn from_hasher(hasher: sha2::Sha256) -> Digest {
         Digest(base16ct::lower::encode_string(&hasher.finalize()))
     }
 
     /// The hex digits, used as file name.
-    pub(super) fn hex(&self) -> &str {
+    pub fn hex(&self) -> &str {
         &self.0
     }
 
     /// Returns an error unless `found`, the digest of `what`, is equal.
-    pub(super) fn expect(&self, found: &Digest, what: &str) -> Result<(), ExecutorError> {
+    pub fn expect(&self, found: &Digest, what: &str) -> Result<(), Error> {
         if self != found {
             return Err(super::temporary_error(format!(
                 "{what} is corrupt or was tampered with: its digest is {found}, expected {self}"
@@ -151,13 +151,13 @@ impl fmt::Display for Digest {
 /// A reference to a blob or a manifest.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Descriptor {
+pub struct Descriptor {
     #[serde(default)]
     media_type: String,
     /// In text form, not validated.
     digest: String,
     /// Size, bytes.
-    pub(super) size: u64,
+    pub size: u64,
     /// Platform of the image; set in an index.
     platform: Option<Platform>,
     /// The index of an OCI layout has image names here.
@@ -167,7 +167,7 @@ pub(super) struct Descriptor {
 
 impl Descriptor {
     /// The same layer without compression.
-    pub(super) fn uncompressed(&self, diff_id: &Digest, size: u64) -> Descriptor {
+    pub fn uncompressed(&self, diff_id: &Digest, size: u64) -> Descriptor {
         Descriptor {
             digest: diff_id.to_string(),
             size,
@@ -175,7 +175,7 @@ impl Descriptor {
         }
     }
 
-    pub(super) fn digest(&self) -> Result<Digest, ExecutorError> {
+    pub fn digest(&self) -> Result<Digest, Error> {
         Digest::parse(&self.digest)
     }
 }
@@ -188,10 +188,10 @@ struct Platform {
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub(super) struct Manifest {
-    pub(super) config: Descriptor,
+pub struct Manifest {
+    pub config: Descriptor,
     /// Lowest first.
-    pub(super) layers: Vec<Descriptor>,
+    pub layers: Vec<Descriptor>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -201,7 +201,7 @@ struct Index {
 
 /// A parsed manifest or index.
 #[derive(Clone, Debug)]
-pub(super) enum Document {
+pub enum Document {
     Manifest(Manifest),
     /// An index; with the manifest chosen from it.
     Choice(Descriptor),
@@ -209,12 +209,12 @@ pub(super) enum Document {
 
 impl Document {
     /// Parses a manifest, or chooses the manifest for `platform` and `name` from an index.
-    pub(super) fn parse(
+    pub fn parse(
         bytes: &[u8],
         image: &str,
         platform: &str,
         name: Option<&str>,
-    ) -> Result<Document, ExecutorError> {
+    ) -> Result<Document, Error> {
         let wrong =
             |why: &dyn fmt::Display| permanent_error(format!("the manifest of {image} {why}"));
         let value: serde_json::Value = serde_json::from_slice(bytes)
@@ -268,7 +268,7 @@ fn choose(
     image: &str,
     platform: &str,
     name: Option<&str>,
-) -> Result<Descriptor, ExecutorError> {
+) -> Result<Descriptor, Error> {
     let called = |descriptor: &Descriptor| descriptor.annotations.get(REF_NAME).cloned();
     let mut names: Vec<String> = index.manifests.iter().filter_map(called).collect();
     names.dedup();
@@ -300,39 +300,59 @@ fn choose(
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
-pub(super) struct Config {
+pub struct Config {
     /// Default settings for its containers.
     #[serde(default)]
-    pub(super) config: Option<ImageConfig>,
-    pub(super) rootfs: Option<RootFs>,
+    pub config: Option<ImageConfig>,
+    pub rootfs: Option<RootFs>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub(super) struct RootFs {
+pub struct RootFs {
     /// The digests of the uncompressed layers, lowest first.
-    pub(super) diff_ids: Option<Vec<String>>,
+    pub diff_ids: Option<Vec<String>>,
 }
 
 /// An image's default settings for its containers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct ImageConfig {
+pub struct ImageConfig {
     /// `user` or `user:group`, names or numbers.
-    pub(super) user: Option<String>,
+    pub user: Option<String>,
     /// `NAME=value`.
-    pub(super) env: Option<Vec<String>>,
+    pub env: Option<Vec<String>>,
     /// First part of the command.
-    pub(super) entrypoint: Option<Vec<String>>,
+    pub entrypoint: Option<Vec<String>>,
     /// Second part of the command.
-    pub(super) cmd: Option<Vec<String>>,
-    pub(super) working_dir: Option<String>,
+    pub cmd: Option<Vec<String>>,
+    pub working_dir: Option<String>,
     /// Signal for a graceful stop.
-    pub(super) stop_signal: Option<String>,
-    pub(super) healthcheck: Option<super::health::ImageCheck>,
+    pub stop_signal: Option<String>,
+    pub healthcheck: Option<super::health::ImageCheck>,
     /// Runs a health check that is one line.
-    pub(super) shell: Option<Vec<String>>,
+    pub shell: Option<Vec<String>>,
     /// The keys are directories whose files must outlive the container.
-    pub(super) volumes: Option<BTreeMap<String, serde_json::Value>>,
+    pub volumes: Option<BTreeMap<String, serde_json::Value>>,
+}
+
+/// The manifest of an uploaded image, and its diff ids. It depends only on the configuration, so
+/// the same build has the same digest however it was compressed. Stored references contain that
+/// digest: the text must never change.
+pub fn manifest_of(config: &[u8]) -> Result<(Bytes, Vec<String>), Error> {
+    let parsed = serde_json::from_slice::<Config>(config).ok();
+    let diff_ids = parsed.and_then(|parsed| parsed.rootfs?.diff_ids);
+    let diff_ids =
+        diff_ids.ok_or_else(|| permanent_error("the image's configuration is invalid"))?;
+    let mut layers = Vec::new();
+    for id in &diff_ids {
+        let digest = Digest::parse(id)?;
+        layers.push(format!(
+            r#"{{"mediaType":"tar","digest":"{digest}","size":0}}"#
+        ));
+    }
+    let (digest, size, layers) = (Digest::of(config), config.len(), layers.join(","));
+    let text = format!(r#"{{"config":{{"digest":"{digest}","size":{size}}},"layers":[{layers}]}}"#);
+    Ok((text.into(), diff_ids))
 }
 
 #[cfg(test)]
@@ -347,7 +367,7 @@ mod tests {
         )
     }
 
-    fn choice(index: &str, name: Option<&str>) -> Result<Digest, ExecutorError> {
+    fn choice(index: &str, name: Option<&str>) -> Result<Digest, Error> {
         match Document::parse(index.as_bytes(), "i", "linux/arm64", name)? {
             Document::Choice(descriptor) => descriptor.digest(),
             Document::Manifest(_) => panic!("it is an index"),
