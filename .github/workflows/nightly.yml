@@ -66,6 +66,28 @@ jobs:
       - run: rustup toolchain install
       - run: ci/test
 
+  # The client-only build. The runner cannot run a cluster, so these commands need none.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 45
+    env:
+      seaworthy: target/debug/seaworthy
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install
+      - run: cargo build --locked -p seaworthy
+      - run: $seaworthy version && $seaworthy man target/man
+      - name: A request to a closed port fails with a connection error
+        run: $seaworthy --endpoints 127.0.0.1:1 --timeout 2s kv get a 2>&1 | grep -i refused
+      - name: Whatever needs Linux names the dev container
+        run: |
+          for command in "$seaworthy dev" "cargo run -- dev" "cargo run -p storm" ci/test; do
+            if $command > output 2>&1; then exit 1; fi
+            grep "dev container" output
+          done
+
   build:
     runs-on: ubuntu-24.04
     timeout-minutes: 60

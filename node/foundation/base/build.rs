@@ -13,12 +13,14 @@ fn main() {
     // `cfg!` would describe the machine that compiles, not the target.
     let os = std::env::var("CARGO_CFG_TARGET_OS").expect("cargo sets it");
     let arch = std::env::var("CARGO_CFG_TARGET_ARCH").expect("cargo sets it");
-    let can_run_node = os == "linux" && matches!(arch.as_str(), "x86_64" | "aarch64");
-    if !can_run_node {
+    let is_known_arch = matches!(arch.as_str(), "x86_64" | "aarch64");
+    let needs_node = std::env::var_os("CARGO_FEATURE_NODE").is_some();
+    let is_supported = is_known_arch && (os == "linux" || os == "macos" && !needs_node);
+    if !is_supported {
         println!(
-            "cargo::error=Seaworthy needs Linux on x86-64 or aarch64, but the target is {os} on \
-             {arch}. On macOS or Windows, use the dev container (.devcontainer/README.md) or a \
-             Linux VM."
+            "cargo::error=A Seaworthy node needs Linux on x86-64 or aarch64, but the target is \
+             {os} on {arch}. Use the dev container (.devcontainer/README.md) or a Linux VM. On \
+             macOS, `cargo build -p seaworthy` builds only the CLI, for a cluster elsewhere."
         );
     }
 }

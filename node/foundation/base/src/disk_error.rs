@@ -23,6 +23,7 @@ pub fn is_unreadable(error: &io::Error) -> bool {
         Errno::IO,
         Errno::NODATA,
         Errno::BADMSG,
+        #[cfg(target_os = "linux")]
         Errno::UCLEAN,
         Errno::ILSEQ,
     ];

@@ -24,6 +24,15 @@ pub fn replace(path: &Path, temporary: &Path, content: &[u8]) -> io::Result<()> 
     }
 }
 
+/// Atomically replaces a file that only this user may read. Creates its directory.
+pub fn save_private(path: &Path, text: &str) -> io::Result<()> {
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
+    }
+    let temporary = path.with_added_extension("seaworthy-new");
+    replace(path, &temporary, text.as_bytes())
+}
+
 fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

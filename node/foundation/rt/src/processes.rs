@@ -132,6 +132,7 @@ pub struct ExitInfo {
 
 impl ExitInfo {
     /// The text of an exit file for the process with this marker.
+    #[cfg(target_os = "linux")]
     pub(crate) fn to_record(self, mark: &str) -> String {
         let number =
             |number: Option<i32>| number.map_or("-".to_owned(), |number| number.to_string());

@@ -126,6 +126,9 @@ fn printable(text: &str) -> String {
 }
 
 async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, Error> {
+    if !cfg!(target_os = "linux") && daemons::platform::needs_linux(&cli.command) {
+        return Err(daemons::platform::linux_required());
+    }
     let remote = || connect::connect(&cli.global, context);
     let answer = match cli.command {
         // These print their result at the end.

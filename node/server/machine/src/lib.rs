@@ -26,7 +26,7 @@ mod rejoin;
 mod relocation;
 
 pub use agent::Agent;
-pub use record::{Record, etcd_port, file_error, kafka_port, save_private, write};
+pub use record::{Record, etcd_port, file_error, kafka_port, write};
 
 use access::{AuthMode, TokenRole, token_hash};
 use api_types::Call;

@@ -5,6 +5,7 @@ use crate::manager_config::{self, line};
 use access::TokenRole;
 use api_types::cluster::MemberInfo;
 use base::config::MemberConfig;
+use base::files::save_private;
 use cli::Error;
 use cli::args::DEV_PORT_BASE;
 use cli::daemons::machine::Machine;
@@ -309,15 +310,6 @@ pub fn etcd_port(port_base: u16) -> u16 {
         DEV_PORT_BASE => 2379,
         base => base + 401,
     }
-}
-
-/// Atomically replaces a file that only this user may read. Creates its directory.
-pub fn save_private(path: &Path, text: &str) -> io::Result<()> {
-    if let Some(directory) = path.parent() {
-        fs::create_dir_all(directory)?;
-    }
-    let temporary = path.with_added_extension("seaworthy-new");
-    base::files::replace(path, &temporary, text.as_bytes())
 }
 
 /// [`save_private`], with an error for the operator.

@@ -7,7 +7,7 @@ use flate2::write::GzEncoder;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -28,7 +28,9 @@ pub struct SavedImage {
 
 impl SavedImage {
     pub fn open(path: &Path) -> io::Result<Self> {
-        let file = File::open(path)?;
+        let mut file = File::open(path)?;
+        // On macOS, opening `/dev/fd/N` shares the offset of that descriptor.
+        file.rewind()?;
         let members =
             members(&file).map_err(|_| invalid("it is not a tar archive, plain or with gzip"))?;
         let mut image = SavedImage {

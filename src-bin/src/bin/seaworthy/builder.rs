@@ -198,8 +198,13 @@ fn temporary_file() -> io::Result<File> {
 }
 
 fn archive_of(file: File) -> ImageArchive {
+    let descriptors = if cfg!(target_os = "linux") {
+        "/proc/self/fd"
+    } else {
+        "/dev/fd"
+    };
     ImageArchive {
-        path: format!("/proc/self/fd/{}", file.as_raw_fd()).into(),
+        path: format!("{descriptors}/{}", file.as_raw_fd()).into(),
         guard: Box::new(file),
     }
 }

@@ -1,8 +1,8 @@
 //! The program `seaworthy`: async runtime, operating system, signals and logs around the command
 //! line in `cli`.
 //!
-//! Reading order: this file; [`server`], a manager and its signals; [`worker`], a worker and its
-//! signals; [`init`], process 1 of a container; [`dev`] with [`dev_workers`], a development
+//! Reading order: this file; [`node`], the commands that need Linux; [`server`], a manager;
+//! [`worker`]; [`init`], process 1 of a container; [`dev`] with [`dev_workers`], a development
 //! cluster; [`start`], the start of a node; [`restore_env`] and [`drill`], restored clusters;
 //! [`site_drill`] and [`drill_copy`]; [`restart`]; [`witness`]; [`os`]; [`logs`]; [`profiles`];
 //! [`wal`]; [`shim`]; [`terminal`]; [`machine`], the commands `init` and `join`; [`data_mount`];
@@ -14,35 +14,65 @@
     reason = "only the program uses the operating system directly: runtime, files, environment"
 )]
 
-mod allocator;
 mod builder;
-mod crashes;
-mod data_mount;
-mod dev;
-mod dev_workers;
-mod drill;
-mod drill_copy;
-mod init;
-mod logs;
-mod machine;
-mod os;
-mod profiles;
-mod restart;
-mod restore_env;
-mod server;
-mod shim;
-mod site_drill;
-mod start;
 mod terminal;
+
+// The node. The macOS build is only a client.
+#[cfg(target_os = "linux")]
+mod allocator;
+#[cfg(target_os = "linux")]
+mod crashes;
+#[cfg(target_os = "linux")]
+mod data_mount;
+#[cfg(target_os = "linux")]
+mod dev;
+#[cfg(target_os = "linux")]
+mod dev_workers;
+#[cfg(target_os = "linux")]
+mod drill;
+#[cfg(target_os = "linux")]
+mod drill_copy;
+#[cfg(target_os = "linux")]
+mod init;
+#[cfg(target_os = "linux")]
+mod logs;
+#[cfg(target_os = "linux")]
+mod machine;
+#[cfg(target_os = "linux")]
+mod node;
+#[cfg(target_os = "linux")]
+mod os;
+#[cfg(target_os = "linux")]
+mod profiles;
+#[cfg(target_os = "linux")]
+mod restart;
+#[cfg(target_os = "linux")]
+mod restore_env;
+#[cfg(target_os = "linux")]
+mod server;
+#[cfg(target_os = "linux")]
+mod shim;
+#[cfg(target_os = "linux")]
+mod site_drill;
+#[cfg(target_os = "linux")]
+mod start;
+#[cfg(target_os = "linux")]
 mod volume_image;
+#[cfg(target_os = "linux")]
 mod volumes;
+#[cfg(target_os = "linux")]
 mod wal;
+#[cfg(target_os = "linux")]
 mod webhooks;
+#[cfg(target_os = "linux")]
 mod witness;
+#[cfg(target_os = "linux")]
 mod worker;
 
+use cli::Context;
 use cli::context::Entry;
-use cli::{Context, HostCommand};
+#[cfg(target_os = "linux")]
+use node::host;
 use object_storage::Access;
 use rt::{TaskGroup, real};
 use std::collections::BTreeMap;
@@ -60,16 +90,6 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 fn main() -> ExitCode {
     abort_on_panic();
     let args: Vec<String> = std::env::args().collect();
-    if args.get(1).is_some_and(|word| word == real::KEEP) {
-        return ExitCode::from(real::keep(&args[2..]));
-    }
-    if args
-        .get(1)
-        .is_some_and(|word| word == machine::processes::RUN_CHILD)
-    {
-        print_error(&format!("{}\n", machine::processes::run_child(&args[2..])));
-        return ExitCode::FAILURE;
-    }
     match run(args) {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
@@ -100,35 +120,11 @@ fn abort_on_panic() {
 }
 
 fn run(args: Vec<String>) -> io::Result<u8> {
-    if args.get(1).is_some_and(|word| word == shim::RUN_SHIM) {
-        return shim::run(&args[2..]);
-    }
-    match args.as_slice() {
-        [_, word, dir] if word == data_mount::CHECK_MOUNT => {
-            return data_mount::check_for_unit(Path::new(dir)).map(|()| 0);
-        }
-        [_, word, options] if volumes::SUBCOMMANDS.contains(&word.as_str()) => {
-            return volumes::run(word, options).map(|()| 0);
-        }
-        [_, word, gateway, has_route] if word == bridge::RUN_PROBE => {
-            let gateway = gateway.parse().map_err(io::Error::other)?;
-            let blocked = bridge::run_probe(gateway, has_route == "true");
-            return io::Write::write_all(&mut io::stdout(), blocked.as_bytes()).map(|()| 0);
-        }
-        _ => {}
-    }
-    if has_command(&args, &["server"]) {
-        allocator::switch_to_mimalloc(&args)?;
+    #[cfg(target_os = "linux")]
+    if let Some(code) = node::run_without_cli(&args)? {
+        return Ok(code);
     }
     let runtime = runtime(&args)?;
-    if std::process::id() == 1 && has_command(&args, &["worker", "dev", "init", "join"]) {
-        return runtime.block_on(init::run(&args));
-    }
-    if args.get(1).is_some_and(|word| word == bridge::RUN_PROXY) {
-        let ended = runtime.block_on(worker::run_proxy(&args[2..]));
-        runtime.shutdown_background();
-        return ended.map(|()| 0);
-    }
     let world = Context::new(
         real::env("cli")?,
         TaskGroup::default(),
@@ -284,49 +280,19 @@ fn inspect(path: &str) -> io::Result<Entry> {
     })
 }
 
-async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
+#[cfg(not(target_os = "linux"))]
+async fn host(command: cli::HostCommand) -> Result<cli::Exit, cli::Error> {
     match command {
-        HostCommand::Server(config) => server::run(*config).await,
-        HostCommand::Worker(run) => worker::run(*run).await,
-        HostCommand::Witness {
-            data_dir,
-            listen,
-            metrics_listen,
-        } => witness::run(&data_dir, &listen, metrics_listen.as_deref()).await,
-        HostCommand::Init(options) => machine::run(&options, None).await,
-        HostCommand::Join(join) => machine::run(&join.machine, Some(&join)).await,
-        HostCommand::Leave(options) => machine::leave(&options).await,
-        HostCommand::Dev(options) => dev::run(&options).await,
-        HostCommand::VolumeImage(image, output) => volume_image::run(image, output).await,
-        HostCommand::Wal { dir, output } => wal::run(&dir, output).await,
-        HostCommand::SavePrivate { path, text } => {
-            let saved = ::machine::save_private(Path::new(&path), &text.0);
-            let failed = |error| cli::Error::local(format!("cannot write {path}: {error}"), "");
-            saved.map(|()| cli::Exit::Ok).map_err(failed)
-        }
-        HostCommand::Restore {
-            config,
-            backup,
-            adopt_workers,
-            output,
-        } => {
-            let answer = restore_env::restore(&config, &backup, adopt_workers).await?;
-            restore_env::print(output, &answer)
-        }
-        HostCommand::Drill {
-            backup,
-            fetch_time,
-            damaged_volumes,
-            output,
-        } => drill::run(backup, fetch_time, damaged_volumes, output).await,
-        HostCommand::SiteDrill(drill) => site_drill::run(*drill).await,
-        HostCommand::Recover {
-            config,
-            options,
-            output,
-        } => restore_env::print(output, &restore_env::recover(&config, &options).await?),
-        HostCommand::Write { dir, files } => write(&dir, &files),
+        cli::HostCommand::SavePrivate { path, text } => save_private(&path, &text.0),
+        cli::HostCommand::Write { dir, files } => write(&dir, &files),
+        _ => Err(cli::daemons::platform::linux_required()),
     }
+}
+
+fn save_private(path: &str, text: &str) -> Result<cli::Exit, cli::Error> {
+    let saved = base::files::save_private(Path::new(path), text);
+    let failed = |error| cli::Error::local(format!("cannot write {path}: {error}"), "");
+    saved.map(|()| cli::Exit::Ok).map_err(failed)
 }
 
 /// Writes files to a directory, and creates it if necessary.

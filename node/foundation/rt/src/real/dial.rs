@@ -8,7 +8,7 @@
 )]
 
 use crate::net::BoxFuture;
-use crate::real::watchdog::boot_time;
+use crate::real::boot_time;
 use base::sync::lock;
 use futures::future::{Shared, select};
 use futures::stream::FuturesUnordered;

@@ -14,7 +14,7 @@
 use crate::processes::Frozen;
 use crate::real::cgroup::{self, Cgroup, Groups};
 use crate::real::proc::{self, Stat};
-use crate::real::{keeper, watchdog};
+use crate::real::{boot_time, keeper, watchdog};
 use rustix::process::Signal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -58,7 +58,7 @@ impl Freeze {
                 && cgroup::is_mark_plausible(*pid, mark)
         });
         let mut freeze = Freeze {
-            deadline: watchdog::boot_time() + limit,
+            deadline: boot_time() + limit,
             guard: Some(start_guard(groups, limit)?),
             freezers: Vec::new(),
             stopped: Vec::new(),
@@ -131,7 +131,7 @@ impl Freeze {
     }
 
     fn check_deadline(&self) -> io::Result<()> {
-        if watchdog::boot_time() >= self.deadline {
+        if boot_time() >= self.deadline {
             return Err(ErrorKind::TimedOut.into());
         }
         Ok(())
@@ -140,7 +140,7 @@ impl Freeze {
 
 impl Frozen for Freeze {
     fn time_left(&self) -> Duration {
-        self.deadline.saturating_sub(watchdog::boot_time())
+        self.deadline.saturating_sub(boot_time())
     }
 
     fn thaw(self: Box<Self>) -> io::Result<()> {
@@ -339,8 +339,8 @@ mod tests {
 
         fn writes_within(&self, span: Duration) -> bool {
             let length = || self.file.as_file().metadata().unwrap().len();
-            let (before, end) = (length(), watchdog::boot_time() + span);
-            while length() == before && watchdog::boot_time() < end {
+            let (before, end) = (length(), boot_time() + span);
+            while length() == before && boot_time() < end {
                 std::thread::sleep(POLL_INTERVAL);
             }
             length() > before

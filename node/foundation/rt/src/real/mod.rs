@@ -2,22 +2,33 @@
 //! threads, entropy, logs and resource usage.
 //!
 //! Only `src-bin`, `bridge`, `kernel-device` and tests against the operating system use this
-//! module; the simulator never does.
+//! module; the simulator never does. On macOS, where only the CLI is built, it lacks the modules
+//! that run tasks.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
     reason = "the production implementation of the runtime interface uses the operating system directly"
 )]
 
+#[cfg(target_os = "linux")]
 mod cgroup;
 pub mod container_mark;
 mod dial;
+#[cfg(target_os = "linux")]
 mod fence;
+#[cfg(target_os = "linux")]
 mod freezer;
+#[cfg(target_os = "linux")]
 mod keeper;
+#[cfg(not(target_os = "linux"))]
+mod no_processes;
+#[cfg(target_os = "linux")]
 mod proc;
+#[cfg(target_os = "linux")]
 mod processes;
+#[cfg(target_os = "linux")]
 mod unix;
+#[cfg(target_os = "linux")]
 mod watchdog;
 
 use crate::clock::{ClockDriver, Instant, Sleep};
@@ -26,11 +37,6 @@ use crate::journal::{Event, JournalSink};
 use crate::net::{BoxFuture, IpFilter, Listener, NetDriver, Stream};
 use crate::process::{ContainerRuntime, HostInfo, HostUsage, ResourceUsage, ThreadUsage, Usage};
 use crate::real::dial::{Resolver, connect_any};
-pub use crate::real::fence::TaskFence;
-pub use crate::real::keeper::{KEEP, finish_task, keep};
-use crate::real::processes::OsProcesses;
-pub use crate::real::unix::unix_net;
-use crate::real::watchdog::boot_time;
 use crate::{Clock, Env, IoThreads, Journal, Net, RecentLog, Rngs, Spawner};
 use base::types::NodeId;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -44,6 +50,12 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_os::net::TcpListener;
+#[cfg(target_os = "linux")]
+pub use {
+    fence::TaskFence,
+    keeper::{KEEP, finish_task, keep},
+    unix::unix_net,
+};
 
 /// I/O threads for background work. On a busy machine they yield the CPU to threads that serve
 /// clients.
@@ -64,6 +76,10 @@ pub fn env_with_keeper(name: &str) -> io::Result<Env> {
 
 fn env_of(name: &str, has_keeper: bool) -> io::Result<Env> {
     let origin = boot_time();
+    #[cfg(target_os = "linux")]
+    let processes = processes::OsProcesses::new(origin, has_keeper);
+    #[cfg(not(target_os = "linux"))]
+    let (processes, _) = (no_processes::NoProcesses, has_keeper);
     Ok(Env {
         clock: Clock::new(OsClock { origin }),
         net: Net::new(Tcp::default()),
@@ -80,7 +96,7 @@ fn env_of(name: &str, has_keeper: bool) -> io::Result<Env> {
             profiler: None,
             crashes_ms: Vec::new(),
         },
-        processes: Arc::new(OsProcesses::new(origin, has_keeper)),
+        processes: Arc::new(processes),
         spawner: Spawner::with_consensus_thread(),
     })
 }
@@ -202,6 +218,16 @@ fn entropy() -> io::Result<[u8; 32]> {
     Ok(bytes)
 }
 
+/// Time since boot, including sleep.
+fn boot_time() -> Duration {
+    #[cfg(target_os = "linux")]
+    let clock = rustix::time::ClockId::Boottime;
+    // Unlike that of Linux, the monotonic clock of macOS counts sleep.
+    #[cfg(not(target_os = "linux"))]
+    let clock = rustix::time::ClockId::Monotonic;
+    Duration::try_from(rustix::time::clock_gettime(clock)).unwrap_or_default()
+}
+
 /// The operating system's clocks. The monotonic clock includes the time that the machine sleeps,
 /// because other nodes count it too: a lease expires for them during that time. Timers do not
 /// include it: they fire later by the length of the sleep, unless the clock is checked before.
@@ -302,6 +328,7 @@ impl NetDriver for Tcp {
 
 /// What the kernel keeps for a client that does not read, bytes. By default it takes megabytes, of
 /// memory that all connections of the machine share.
+#[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
 
 /// A listening TCP socket.
@@ -317,6 +344,7 @@ impl Listener for TcpServer {
             let (stream, from) = self.inner.accept().await?;
             self.last_was_container = container_mark::is_from_container(&stream);
             stream.set_nodelay(true)?;
+            #[cfg(target_os = "linux")]
             socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
             Ok((Box::new(stream) as Stream, from.to_string()))
         })

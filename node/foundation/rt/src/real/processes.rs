@@ -64,7 +64,7 @@ pub(super) struct OsProcesses(Arc<Inner>);
 
 /// State of [`OsProcesses`].
 struct Inner {
-    /// Value of [`crate::real::watchdog::boot_time`] at the origin of this program's clock.
+    /// Value of [`crate::real::boot_time`] at the origin of this program's clock.
     origin: Duration,
     /// Identifies the boot of the machine.
     boot: u64,

@@ -31,6 +31,7 @@
 
 use crate::clock::Instant;
 use crate::processes::{Command, KillWith};
+use crate::real::boot_time;
 use crate::real::processes::signal_group;
 use rustix::fs::MemfdFlags;
 use std::fs::{self, File};
@@ -125,12 +126,6 @@ fn uptime() -> io::Result<Duration> {
     seconds
         .and_then(|up| Duration::try_from_secs_f64(up).ok())
         .ok_or_else(|| io::Error::other("cannot parse /proc/uptime"))
-}
-
-/// Time since boot, including sleep.
-pub(super) fn boot_time() -> Duration {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    Duration::try_from(now).unwrap_or_default()
 }
 
 /// [`LEFT`] for the lease of `command`. A shell variable could change the task's environment.

@@ -6,4 +6,5 @@ pub mod args;
 pub mod config;
 pub mod machine;
 pub(crate) mod parser;
+pub mod platform;
 pub mod worker;
