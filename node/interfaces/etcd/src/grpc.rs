@@ -3,11 +3,10 @@
 use crate::encoding::{Received, Room};
 use crate::status::{CANCELLED, Code, REQUEST_TOO_LARGE, Status};
 use bytes::{Buf, Bytes, BytesMut};
-use etcd_protocol::{PREFIX_BYTES, frame};
+use etcd_protocol::PREFIX_BYTES;
 use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
-use prost::Message;
 use rt::Clock;
 use rt::budget::SMALL_BYTES;
 use std::future::poll_fn;
@@ -158,7 +157,7 @@ impl Answer {
         reset.await.ok();
     }
 
-    /// Sends the result of [`frame`], as fast as the client reads. The connection keeps `bytes`
+    /// Sends a framed message, as fast as the client reads. The connection keeps `bytes`
     /// until it has written them.
     pub(crate) async fn send(&mut self, mut bytes: Bytes) -> Result<(), Status> {
         let clock = self.clock.clone();

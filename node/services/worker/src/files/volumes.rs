@@ -162,7 +162,7 @@ pub fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorError> {
         }
         let device = |path: &Path| {
             let metadata = fs::metadata(path).map_err(|error| io_error("access", path, &error))?;
-            Ok(metadata.dev())
+            Ok::<_, ExecutorError>(metadata.dev())
         };
         let marker = if device(&path)? == device(dir)? {
             ""
