@@ -249,7 +249,7 @@ fn cluster_moves_to_required_without_a_restart_of_a_task() {
     let refused = ask::<Value>(servers[0].http, "POST", path, heartbeat).unwrap_err();
     assert!(refused.to_string().contains("no certificate"), "{refused}");
 
-    // New keys for everything. The old authority is refused when the worker has its certificate.
+    // New keys for everything. The old CA is refused when the worker has its certificate.
     let before = operator.eventually("cluster auth")["authority"].clone();
     // On a busy machine, the client may take a manager that computes the keys for silent.
     if let Err(error) = operator.run("cluster rotate-keys") {
@@ -303,7 +303,7 @@ fn check_protocols(port: SocketAddr) {
     }
 }
 
-/// The certificate of a key with all rights is neither a worker nor a manager.
+/// The certificate of a key with all permissions is neither a worker nor a manager.
 fn check_user_certificate(
     operator: &Operator,
     (manager, peer): (SocketAddr, SocketAddr),
@@ -322,8 +322,8 @@ fn check_user_certificate(
     assert!(answer.contains("has the certificate of user/"), "{answer}");
 }
 
-/// A token and a certificate have the rights of their key until it is revoked, and the audit log
-/// says what was done with them.
+/// A token and a certificate have the permissions of their key until it is revoked, and the audit
+/// log says what was done with them.
 fn check_tokens_and_audit(operator: &Operator, dir: &Path) {
     let key = operator.eventually("api-key create bob --grant operate");
     let bob = operator.with("SEAWORTHY_API_KEY", key["key"].as_str().unwrap());

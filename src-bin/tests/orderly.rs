@@ -22,7 +22,7 @@ const OPEN_FILES: u32 = 333;
 const TITLED: &str = "ulimit -Sn >limit; setsid env -i /bin/sh -c 'trap \"\" TERM HUP; echo $$ >child; while :; do /bin/sleep 1; done' & \
                       exec env -i /bin/sleep 1000";
 
-/// Runs its arguments with [`Rights::HidePid`], in a mount namespace of their own.
+/// Runs its arguments with [`Privileges::HidePid`], in a mount namespace of their own.
 const HIDE_PID: [&str; 6] = [
     "unshare",
     "--mount",
@@ -35,7 +35,7 @@ const HIDE_PID: [&str; 6] = [
 
 /// The privileges of a worker.
 #[derive(Debug, PartialEq, Eq)]
-enum Rights {
+enum Privileges {
     /// Those of this test.
     Ours,
     None,
@@ -45,11 +45,11 @@ enum Rights {
     Unit(PathBuf),
 }
 
-impl Rights {
+impl Privileges {
     /// Only root can try both.
     fn with_and_without_cgroups() -> impl Iterator<Item = Self> {
         let is_root = std::fs::metadata("/proc/self").unwrap().uid() == 0;
-        std::iter::once(Rights::Ours).chain(is_root.then_some(Rights::None))
+        std::iter::once(Privileges::Ours).chain(is_root.then_some(Privileges::None))
     }
 
     /// Creates a cgroup like that of our systemd unit; none if that is not possible here.
@@ -69,13 +69,13 @@ impl Rights {
         ] {
             std::os::unix::fs::chown(unit.join(part), Some(NOBODY), Some(NOBODY)).ok()?;
         }
-        Some(Rights::Unit(unit))
+        Some(Privileges::Unit(unit))
     }
 }
 
-impl Drop for Rights {
+impl Drop for Privileges {
     fn drop(&mut self) {
-        if let Rights::Unit(unit) = self {
+        if let Privileges::Unit(unit) = self {
             remove_groups(unit);
         }
     }
@@ -93,17 +93,17 @@ struct Worker {
     http: SocketAddr,
     home: PathBuf,
     line: String,
-    rights: Rights,
+    privileges: Privileges,
     child: Child,
 }
 
 impl Worker {
-    fn start(dir: &Path, servers: &[Server], rights: Rights) -> Self {
+    fn start(dir: &Path, servers: &[Server], privileges: Privileges) -> Self {
         let http = free_ports(1)[0];
         let token: Value = ask(servers[0].http, "POST", "/v1/tokens", "{}").unwrap();
         let (token, home) = (token["token"].as_str().unwrap(), dir.join("w1"));
         std::fs::create_dir(&home).unwrap();
-        if rights != Rights::Ours {
+        if privileges != Privileges::Ours {
             std::fs::set_permissions(dir, PermissionsExt::from_mode(0o755)).unwrap();
             std::os::unix::fs::chown(&home, Some(NOBODY), Some(NOBODY)).unwrap();
         }
@@ -113,24 +113,24 @@ impl Worker {
             "worker start --join http://{join} --token {token} --name w1 --data-dir {data} --listen {http} \
              --cpu 2 --memory 1GiB --secrets-dir {secrets}"
         );
-        let child = run(&home, &line, &rights, OPEN_FILES);
+        let child = run(&home, &line, &privileges, OPEN_FILES);
         Worker {
             http,
             home,
             line,
-            rights,
+            privileges,
             child,
         }
     }
 
     /// Starts a new worker process.
     fn start_again(&mut self) {
-        self.child = run(&self.home, &self.line, &self.rights, OPEN_FILES);
+        self.child = run(&self.home, &self.line, &self.privileges, OPEN_FILES);
     }
 
     /// Starts a new worker process with this hard limit of open files.
     fn start_with_few_files(&mut self, most: u32) {
-        self.child = run(&self.home, &self.line, &self.rights, most);
+        self.child = run(&self.home, &self.line, &self.privileges, most);
     }
 
     /// The processes of its tasks; none until `count` tasks run.
@@ -184,7 +184,7 @@ impl Drop for Worker {
     }
 }
 
-fn run(home: &Path, line: &str, rights: &Rights, open_files: u32) -> Child {
+fn run(home: &Path, line: &str, privileges: &Privileges, open_files: u32) -> Child {
     let limit = match open_files {
         OPEN_FILES => "ulimit -Sn",
         _ => "ulimit -n", // Both.
@@ -198,19 +198,19 @@ fn run(home: &Path, line: &str, rights: &Rights, open_files: u32) -> Child {
         &format!("{moved}; {limit} {open_files}; exec \"$@\""),
         "sh",
     ]);
-    match rights {
-        Rights::Unit(unit) => shell.arg(unit),
-        Rights::HidePid => shell.arg("-").args(HIDE_PID),
+    match privileges {
+        Privileges::Unit(unit) => shell.arg(unit),
+        Privileges::HidePid => shell.arg("-").args(HIDE_PID),
         _ => shell.arg("-"),
     };
     shell
         .arg(env!("CARGO_BIN_EXE_seaworthy"))
         .args(line.split_whitespace());
-    if matches!(rights, Rights::None | Rights::Unit(_)) {
+    if matches!(privileges, Privileges::None | Privileges::Unit(_)) {
         shell.uid(NOBODY).gid(NOBODY);
     }
     let child = shell.spawn().unwrap();
-    if let Rights::Unit(unit) = rights {
+    if let Privileges::Unit(unit) = privileges {
         std::fs::write(unit.join("supervisor/cgroup.procs"), child.id().to_string()).unwrap();
     }
     child
@@ -242,10 +242,10 @@ fn create(servers: &[Server], spec: &Value) {
 
 /// The worker is killed and restarted. It takes over the task, and stopping the task ends all its
 /// processes.
-fn check_task_with_changed_title(rights: Rights) {
+fn check_task_with_changed_title(privileges: Privileges) {
     let dir = tempfile::tempdir().unwrap();
     let servers = cluster(dir.path());
-    let mut worker = Worker::start(dir.path(), &servers, rights);
+    let mut worker = Worker::start(dir.path(), &servers, privileges);
     create(
         &servers,
         &json!({ "name": "web", "command": ["sh", "-c", TITLED], "stop_grace_ms": 500 }),
@@ -272,7 +272,7 @@ fn check_task_with_changed_title(rights: Rights) {
 
 #[test]
 fn task_with_changed_title_is_taken_over_and_stopped() {
-    check_task_with_changed_title(Rights::Ours);
+    check_task_with_changed_title(Privileges::Ours);
 }
 
 #[test]
@@ -280,14 +280,14 @@ fn task_with_changed_title_is_taken_over_without_cgroups() {
     if std::fs::metadata("/proc/self").unwrap().uid() != 0 {
         return test_skip::skip("needs root");
     }
-    check_task_with_changed_title(Rights::None);
+    check_task_with_changed_title(Privileges::None);
 }
 
 #[test]
 fn tasks_are_stopped_although_other_processes_are_unreadable() {
     let tried = Command::new("env").args(HIDE_PID).arg("true").status();
     if tried.unwrap().success() {
-        check_task_with_changed_title(Rights::HidePid);
+        check_task_with_changed_title(Privileges::HidePid);
     } else {
         test_skip::skip("cannot mount /proc here");
     }
@@ -295,8 +295,8 @@ fn tasks_are_stopped_although_other_processes_are_unreadable() {
 
 #[test]
 fn stopping_a_task_keeps_the_workers_unit() {
-    match Rights::unit() {
-        Some(rights) => check_task_with_changed_title(rights),
+    match Privileges::unit() {
+        Some(privileges) => check_task_with_changed_title(privileges),
         None => test_skip::skip("cannot create cgroups here"),
     }
 }
@@ -305,7 +305,7 @@ fn stopping_a_task_keeps_the_workers_unit() {
 fn quit_stops_a_worker_with_its_tasks() {
     let dir = tempfile::tempdir().unwrap();
     let servers = cluster(dir.path());
-    let mut worker = Worker::start(dir.path(), &servers, Rights::Ours);
+    let mut worker = Worker::start(dir.path(), &servers, Privileges::Ours);
     let script =
         "trap 'echo flushed >>ends; exit 0' TERM; echo up >>ends; while :; do sleep 0.1; done";
     let spec = json!({ "name": "web", "command": ["sh", "-c", script] });
@@ -321,10 +321,10 @@ fn quit_stops_a_worker_with_its_tasks() {
 /// signal, and must not delay the stop.
 #[test]
 fn program_behind_a_shell_gets_its_grace_period() {
-    for rights in Rights::with_and_without_cgroups() {
+    for privileges in Privileges::with_and_without_cgroups() {
         let dir = tempfile::tempdir().unwrap();
         let servers = cluster(dir.path());
-        let mut worker = Worker::start(dir.path(), &servers, rights);
+        let mut worker = Worker::start(dir.path(), &servers, privileges);
         let program = "trap 'sleep 1; echo flushed >>ends; exit 0' TERM; \
                        setsid sh -c 'echo up >>ends; exec sleep 1000' & while :; do sleep 0.1; done";
         let command = ["sh", "-c", "sh -c \"$0\"; :", program];
@@ -341,7 +341,7 @@ fn program_behind_a_shell_gets_its_grace_period() {
 fn stopping_a_worker_gives_leased_tasks_their_grace_period() {
     let dir = tempfile::tempdir().unwrap();
     let servers = cluster(dir.path());
-    let mut worker = Worker::start(dir.path(), &servers, Rights::Ours);
+    let mut worker = Worker::start(dir.path(), &servers, Privileges::Ours);
     // This database needs a second to flush its memory.
     let script = "trap 'sleep 1; echo flushed >>ends; exit 0' TERM; echo up >>ends; while :; do sleep 0.1; done";
     create(
@@ -377,10 +377,10 @@ fn stopping_a_worker_gives_leased_tasks_their_grace_period() {
 /// `timeout` leaves the process group that the watchdog kills.
 #[test]
 fn leased_task_in_its_own_group_ends_with_its_worker() {
-    for rights in Rights::with_and_without_cgroups() {
+    for privileges in Privileges::with_and_without_cgroups() {
         let dir = tempfile::tempdir().unwrap();
         let servers = cluster(dir.path());
-        let mut worker = Worker::start(dir.path(), &servers, rights);
+        let mut worker = Worker::start(dir.path(), &servers, privileges);
         let spec = json!({
             "name": "db",
             "command": ["timeout", "300", "sh", "-c", "echo $$ >pid; exec sleep 300"],
@@ -399,7 +399,7 @@ fn worker_without_free_descriptors_keeps_its_tasks() {
     const TASKS: usize = 30;
     let dir = tempfile::tempdir().unwrap();
     let servers = cluster(dir.path());
-    let mut worker = Worker::start(dir.path(), &servers, Rights::Ours);
+    let mut worker = Worker::start(dir.path(), &servers, Privileges::Ours);
     create(
         &servers,
         &json!({ "name": "web", "replicas": TASKS, "command": ["sleep", "1000"] }),

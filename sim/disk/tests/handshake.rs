@@ -4,9 +4,10 @@
 #![allow(clippy::unwrap_used, reason = "a failed step should stop the test")]
 
 use base::types::{ClusterId, NodeId};
-use identity::authority::USER_LIFETIME;
+use identity::ca::USER_LIFETIME;
 use identity::{
-    Authority, Credentials, Identity, Peer, PrivateKey, SigningRequest, Subject, TrustBundle,
+    CertificateAuthority, Credentials, Identity, Peer, PrivateKey, SigningRequest, Subject,
+    TrustBundle,
 };
 use rt::clock::{ClockDriver, Sleep};
 use rt::{Clock, Instant, Rngs};
@@ -37,7 +38,7 @@ impl ClockDriver for Still {
 /// Two managers. Their keys and certificates are the same in every run.
 fn managers() -> [Tls; 2] {
     let mut rng = Rngs::from_seed([1; 32]).stream("test");
-    let authority = Authority::new(PrivateKey::generate(&mut rng));
+    let authority = CertificateAuthority::new(PrivateKey::generate(&mut rng));
     let cluster = ClusterId(1);
     let trust = TrustBundle {
         cluster,

@@ -108,7 +108,7 @@ pub(super) fn check(cluster: &Cluster) -> Result<(), Failure> {
 
 fn problems(cluster: &Cluster) -> Vec<String> {
     let state = newest_fleet(cluster).unwrap_or_default();
-    let Some(authority) = state.access.usable_authority() else {
+    let Some(authority) = state.access.usable_ca() else {
         return vec!["the cluster has no authority".to_owned()];
     };
     let mut names = cluster.worker_names();

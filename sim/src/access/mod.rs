@@ -77,7 +77,7 @@ impl Access {
         self.lock().variables.clone()
     }
 
-    /// Exports the API key and the authority, if the output of a command says so.
+    /// Exports the API key and the CA, if the output of a command says so.
     pub(crate) fn export(&self, output: &str) {
         for line in output.lines() {
             let assignment = line.trim().strip_prefix("export ");
@@ -94,7 +94,7 @@ impl Access {
         self.set(AUTHORITY, authority);
     }
 
-    /// Default options, with the operator's API key and authority.
+    /// Default options, with the operator's API key and CA.
     pub(crate) fn client_options(&self) -> client::Options {
         let api_key = self.lock().variables.get(API_KEY).cloned();
         client::Options {
@@ -104,7 +104,7 @@ impl Access {
         }
     }
 
-    /// The authority that the operator knows.
+    /// The CA that the operator knows.
     fn authority(&self) -> Option<Fingerprint> {
         self.lock().variables.get(AUTHORITY)?.parse().ok()
     }

@@ -22,20 +22,20 @@ use std::time::Duration;
 use workloads::salt::Salted;
 
 pub(super) const HOST: &str = "stranger";
-/// The key that callers without rights try to write. No client uses it.
+/// The key that callers without permissions try to write. No client uses it.
 const FORBIDDEN_KEY: &str = "forbidden";
 /// Number of attempts in the fault phase, and the shortest pause between two.
 const ATTEMPTS: (u32, Duration) = (20, Duration::from_secs(1));
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// A manager may check a change against rights that are a second old. With a reserve.
-const RIGHTS_AGE_MAX: Duration = Duration::from_secs(2);
+/// A manager may check a change against permissions that are a second old. With a reserve.
+const PERMISSIONS_AGE_MAX: Duration = Duration::from_secs(2);
 
 pub(super) fn is_expected(cluster: &Cluster) -> bool {
     let mut expectations = cluster.plan.scenario.expect.iter();
     expectations.any(|expectation| expectation.measure.starts_with("stranger_"))
 }
 
-/// The write that callers without rights try.
+/// The write that callers without permissions try.
 pub(super) fn write() -> Call<PutKey> {
     let call = Call::<PutKey>::new().with(&KEY, Bytes::from(FORBIDDEN_KEY));
     call.body(&Bytes::from("1"))
@@ -48,7 +48,7 @@ pub(super) async fn try_repeatedly(cluster: Cluster) {
         while mode() != Some(AuthMode::Required) {
             madsim::time::sleep(POLL_INTERVAL).await;
         }
-        madsim::time::sleep(RIGHTS_AGE_MAX).await;
+        madsim::time::sleep(PERMISSIONS_AGE_MAX).await;
     }
     let mut rng = cluster.world.stream(HOST);
     loop {

@@ -1,7 +1,7 @@
 //! A thief with the certificate and the private key of a worker. It also knows all ids, epochs and
 //! incarnations, so only the certificate can stop it.
 //!
-//! It may read the assignments of that worker, until the worker is removed or the authority is
+//! It may read the assignments of that worker, until the worker is removed or the CA is
 //! replaced. Everything else must be refused.
 
 use super::{AccessBug, certificates, newest_fleet, stranger};
@@ -143,7 +143,7 @@ impl<'a> Thief<'a> {
     /// Tries everything once, at the manager `name` and at the other worker.
     async fn round(&self, name: &str, ended: Option<Ended>) -> Option<()> {
         let handle = self.cluster.handle(name)?;
-        // The thief accepts the current authority, so that only the manager can refuse.
+        // The thief accepts the current CA, so that only the manager can refuse.
         let trust = TrustBundle {
             previous: Some(self.credentials.trust().root.clone()),
             cross_signed: None,

@@ -17,7 +17,7 @@ use std::time::Duration;
 /// Time that a manager gets to join with a new token, before it gets another one.
 const JOIN_TIME: Duration = Duration::from_secs(3);
 
-/// The text of the token called `name`. If the cluster has an authority, the text names it.
+/// The text of the token called `name`. If the cluster has a CA, the text names it.
 pub(crate) fn join_token(cluster: &Cluster, name: &str) -> String {
     let Some(authority) = cluster.access.authority() else {
         return name.to_owned();

@@ -68,7 +68,7 @@ pub(crate) fn must_repeat(cluster: &Cluster, code: u8, leader_before: Option<&st
 
 /// Runs `seaworthy <line>`; returns exit code and output. The endpoints are all managers. Those
 /// that were removed and still run come first: the operator has not changed the list. The
-/// operator exports the API key and the authority that a command prints.
+/// operator exports the API key and the CA that a command prints.
 pub async fn run(cluster: &Cluster, line: &str) -> (u8, String) {
     let (line, input) = split_input(line, &cluster.world.env(HOST, NoJournal));
     run_with_input(cluster, line, input).await

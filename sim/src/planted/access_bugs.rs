@@ -1,4 +1,4 @@
-//! Planted bugs of certificates and rights.
+//! Planted bugs of certificates and permissions.
 
 use super::{Bug, Injection, PlantedBug};
 use crate::access::AccessBug;

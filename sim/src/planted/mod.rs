@@ -86,7 +86,7 @@ enum Injection {
     Site(crate::sites::bugs::SiteBug),
     /// Commands of a procedure get other arguments or objects, or their result is replaced.
     Procedure(crate::procedure::bugs::ProcedureBug),
-    /// Auth mode, certificates or the authority are changed.
+    /// Auth mode, certificates or the CA are changed.
     Access(crate::access::AccessBug),
     /// `cluster what-if` gets other labels or another question.
     WhatIf(crate::workers::what_if::WhatIfBug),

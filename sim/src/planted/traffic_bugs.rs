@@ -110,7 +110,7 @@ pub(super) static TRAFFIC_BUGS: &[Bug] = &[
         name: "tunnel-outlives-ca",
         description: "tunnels stay open when their CA is dropped",
         injected_how: "proxy: its new credentials have the old CA",
-        injection: Injection::Traffic(TrafficBug::KeptAuthority),
+        injection: Injection::Traffic(TrafficBug::KeptCa),
         scenarios: &["short-proxy"],
         checkers: &[Checker::Connections],
         crash_mode: None,

@@ -9,9 +9,9 @@ use super::{Traffic, lock};
 use crate::cluster::Cluster;
 use crate::env::clock::EPOCH_MS;
 use crate::trace::{Level, Recorder};
-use identity::authority::BACKDATED;
+use identity::ca::BACKDATED;
 use identity::{Identity, PrivateKey, SigningRequest, Subject};
-use manager::acme::{Authority, Failure, Pending};
+use manager::acme::{CertificateAuthority, Failure, Pending};
 use proxy::Table;
 use rand::Rng;
 use rt::Net;
@@ -34,7 +34,7 @@ const DECISION_AGE_MAX: Duration = Duration::from_secs(10);
 const THREE_ORDERS_MIN: Duration = Duration::from_secs(60);
 const STEP: Duration = Duration::from_millis(500);
 
-/// What the authority has seen.
+/// What the CA has seen.
 #[derive(Default)]
 pub(super) struct Ledger {
     down_until: Duration,
@@ -98,11 +98,11 @@ impl Ledger {
     }
 }
 
-/// The authority for a manager. None if no service of the scenario needs one.
-pub fn of(cluster: &Cluster) -> Option<Arc<dyn Authority>> {
+/// The CA for a manager. None if no service of the scenario needs one.
+pub fn of(cluster: &Cluster) -> Option<Arc<dyn CertificateAuthority>> {
     hosts(cluster).first()?;
     let stream = format!("authority.{}", cluster.traffic.next_id());
-    Some(Arc::new(SimAuthority {
+    Some(Arc::new(SimCa {
         traffic: cluster.traffic.clone(),
         recorder: cluster.recorder.clone(),
         net: Net::new(cluster.world.network.driver(HOST)),
@@ -174,7 +174,7 @@ fn hosts(cluster: &Cluster) -> BTreeSet<String> {
         .collect()
 }
 
-struct SimAuthority {
+struct SimCa {
     traffic: Traffic,
     recorder: Recorder,
     net: Net,
@@ -183,7 +183,7 @@ struct SimAuthority {
     is_ahead: bool,
 }
 
-impl Authority for SimAuthority {
+impl CertificateAuthority for SimCa {
     fn directory(&self) -> &str {
         HOST
     }
@@ -242,7 +242,7 @@ impl Drop for Unfinished<'_> {
     }
 }
 
-impl SimAuthority {
+impl SimCa {
     async fn request(&self) -> Result<(), Failure> {
         let delay = lock(&self.rng).random_range(Duration::ZERO..STEP);
         madsim::time::sleep(delay).await;
@@ -293,7 +293,7 @@ impl SimAuthority {
         };
         // Its whole life is the time by which it is backdated.
         let until_ms = wall_ms(due + BACKDATED / 3);
-        let signer = identity::Authority::new(PrivateKey::generate(rng));
+        let signer = identity::CertificateAuthority::new(PrivateKey::generate(rng));
         let certificate = signer.issue(&request, &holder, Duration::ZERO, until_ms, rng);
         let pem = identity::credentials::pem("CERTIFICATE", certificate.der());
         ledger.orders.remove(host);

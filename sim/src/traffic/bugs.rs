@@ -36,7 +36,7 @@ pub enum TrafficBug {
     /// The table keeps removed workers.
     KeptPeer,
     /// The proxy goes on trusting a CA that was dropped.
-    KeptAuthority,
+    KeptCa,
     /// The table keeps the attempts of containers that have ended.
     KeptAttempts,
     /// Idle connections are closed at once.

@@ -14,7 +14,8 @@ use crate::trace::{Level, Recorder};
 use base::types::{ClusterId, ServiceId, TaskId, WorkerId};
 use futures::future::try_join;
 use identity::{
-    Authority, Credentials, Identity, Peer, PrivateKey, SigningRequest, Subject, TrustBundle,
+    CertificateAuthority, Credentials, Identity, Peer, PrivateKey, SigningRequest, Subject,
+    TrustBundle,
 };
 use madsim::time::{sleep, timeout};
 use proxy::tunnel::{self, Access, Auth, Incoming};
@@ -57,7 +58,7 @@ enum Fault {
     /// This worker learns that the other one was removed.
     Removal(usize),
     /// This worker drops the other one's CA.
-    NewAuthority(usize),
+    NewCa(usize),
     /// This worker gets a new certificate.
     Renewal(usize),
     PowerLoss,
@@ -80,7 +81,7 @@ pub(crate) async fn simulate(plan: &Plan, world: &SimWorld, recorder: &Recorder)
         world,
         recorder,
         network: Network::new(config, world.rngs(), Network::untraced()),
-        authority: Authority::new(PrivateKey::generate(rng)),
+        authority: CertificateAuthority::new(PrivateKey::generate(rng)),
         bug: TrafficBug::of(plan),
         workers: Vec::new(),
         arrivals: Arrivals::default(),
@@ -98,7 +99,7 @@ struct Run<'a> {
     world: &'a SimWorld,
     recorder: &'a Recorder,
     network: Network,
-    authority: Authority,
+    authority: CertificateAuthority,
     bug: Option<TrafficBug>,
     workers: Vec<Worker>,
     arrivals: Arrivals,
@@ -134,7 +135,7 @@ impl Run<'_> {
         let side = rng.random_range(CALLER..=SERVER);
         let faults = [
             Fault::Removal(side),
-            Fault::NewAuthority(side),
+            Fault::NewCa(side),
             Fault::Renewal(side),
             Fault::PowerLoss,
             Fault::Reboot,
@@ -188,9 +189,9 @@ impl Run<'_> {
                 self.publish(&self.workers[side], table);
                 self.check_closed(busy).await
             }
-            Fault::NewAuthority(side) => {
-                if self.bug != Some(TrafficBug::KeptAuthority) {
-                    self.authority = Authority::new(PrivateKey::generate(rng));
+            Fault::NewCa(side) => {
+                if self.bug != Some(TrafficBug::KeptCa) {
+                    self.authority = CertificateAuthority::new(PrivateKey::generate(rng));
                 }
                 self.certify(&self.workers[side].proxy, side, rng)?;
                 self.check_closed(busy).await

@@ -8,7 +8,7 @@ use super::values::{NAMES, Values, is_runnable, owner};
 use crate::salt::Salted;
 use crate::swarm::{Scale, Swarm};
 use api_types::Route;
-use api_types::operation::{Class, ExtraRight, RequestKind};
+use api_types::operation::{Class, ExtraPermission, RequestKind};
 use api_types::operations::{Id, ROUTES};
 use api_types::params::ParamLocation;
 use identity::request::{SigningRequest, to_pem};
@@ -266,7 +266,7 @@ impl Generator {
                 let has_target = route.kind.is_some() || route.path.contains('{');
                 let reads = route.method == "GET"
                     || route.class == Class::Read
-                    || route.extra_right == Some(ExtraRight::Replicate);
+                    || route.extra_permission == Some(ExtraPermission::Replicate);
                 has_target || reads || route.path.ends_with("/snapshot") || body["dry_run"] == true
             }
         }

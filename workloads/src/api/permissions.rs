@@ -8,7 +8,7 @@ use super::history::{Caller, Credential, Exchange, History, Request, ensure, ite
 use super::log::Log;
 use super::values::{KEY_PREFIXES, is_runnable, owner};
 use api_types::Role;
-use api_types::operation::{Class, ExtraRight};
+use api_types::operation::{Class, ExtraPermission};
 use api_types::operations::Id;
 use base::error::Code;
 use serde_json::Value;
@@ -214,7 +214,11 @@ impl Model<'_> {
             (Credential::Invalid | Credential::JoinToken, _) => Refused,
             (Credential::Derived, Id::IssueSignedToken | Id::IssueCertificate) => Refused,
             (Credential::Derived, Id::CreateApiKey | Id::RotateApiKey | Id::CreateToken) => Refused,
-            (Credential::Derived, _) if route.extra_right == Some(ExtraRight::AllRights) => Refused,
+            (Credential::Derived, _)
+                if route.extra_permission == Some(ExtraPermission::AllPermissions) =>
+            {
+                Refused
+            }
             _ if self.grants.has_all() => Allowed,
             _ => self
                 .everywhere(role)
@@ -233,7 +237,7 @@ impl Model<'_> {
         );
         match request.route.id {
             Id::ShowCluster | Id::Discover | Id::IssueSignedToken | Id::IssueCertificate => Allowed,
-            _ if request.route.extra_right == Some(ExtraRight::Replicate) => Allowed,
+            _ if request.route.extra_permission == Some(ExtraPermission::Replicate) => Allowed,
             Id::OpenSession | Id::CloseSession | Id::GrantLease | Id::KeepLease => writes_keys,
             Id::RevokeLease => writes_keys.min(Either),
             Id::Transact => self.transaction(),
@@ -285,33 +289,35 @@ impl Model<'_> {
 
     fn extra(&self) -> Verdict {
         let (request, body, name) = (self.request, &self.request.body, self.request.name());
-        let Some(extra) = request.route.extra_right else {
+        let Some(extra) = request.route.extra_permission else {
             return Allowed;
         };
         match extra {
-            ExtraRight::Spec => self.spec(body),
-            ExtraRight::PreviousSpec if is_runnable(name) && (self.is_settled)("service", name) => {
+            ExtraPermission::Spec => self.spec(body),
+            ExtraPermission::PreviousSpec
+                if is_runnable(name) && (self.is_settled)("service", name) =>
+            {
                 self.on("host-commands", "service", name)
             }
-            ExtraRight::PreviousSpec => Either,
-            ExtraRight::SpecsOfChanges => items(&body["changes"])
+            ExtraPermission::PreviousSpec => Either,
+            ExtraPermission::SpecsOfChanges => items(&body["changes"])
                 .iter()
                 .map(|change| self.change(change))
                 .fold(Allowed, Ord::min),
-            ExtraRight::Exec => {
+            ExtraPermission::Exec => {
                 let on_service =
                     |extra| self.on(extra, "service", text(&request.referent["service"]));
                 on_service("exec")
                     .min(on_service("host-commands"))
                     .min(Either)
             }
-            ExtraRight::SecretValue => self.secret_value(name),
-            ExtraRight::ForcedRemoval if request.param("force") != Some("true") => Allowed,
-            ExtraRight::ForcedRemoval => self.everywhere("forced-removal"),
-            ExtraRight::TopicOfBody => self.on("read", "topic", text(&body["topic"])),
-            ExtraRight::TokenOfBody if body["role"] == "manager" => Refused,
-            ExtraRight::Tokens if !body["member"].is_null() => Refused,
-            ExtraRight::Tokens | ExtraRight::TokenOfBody => {
+            ExtraPermission::SecretValue => self.secret_value(name),
+            ExtraPermission::ForcedRemoval if request.param("force") != Some("true") => Allowed,
+            ExtraPermission::ForcedRemoval => self.everywhere("forced-removal"),
+            ExtraPermission::TopicOfBody => self.on("read", "topic", text(&body["topic"])),
+            ExtraPermission::TokenOfBody if body["role"] == "manager" => Refused,
+            ExtraPermission::Tokens if !body["member"].is_null() => Refused,
+            ExtraPermission::Tokens | ExtraPermission::TokenOfBody => {
                 // Whoever rotates a key learns its secret.
                 let given = Grants::of(if request.route.id == Id::RotateApiKey {
                     &request.referent
@@ -323,8 +329,8 @@ impl Model<'_> {
                     .min(only_if(!given.exceed(self.grants)))
                     .min(surely_if(are_own))
             }
-            ExtraRight::AllRights => Refused,
-            ExtraRight::Replicate => self.everywhere("replicate"),
+            ExtraPermission::AllPermissions => Refused,
+            ExtraPermission::Replicate => self.everywhere("replicate"),
         }
     }
 

@@ -6,7 +6,7 @@ use super::history::{items, text};
 use crate::salt::Salted;
 use api_types::Route;
 use api_types::operations::Id;
-use identity::rights::Kind;
+use identity::permissions::Kind;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use schemars::SchemaGenerator;

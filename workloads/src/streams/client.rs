@@ -243,7 +243,7 @@ impl Client {
         let options = (self.locator)().options;
         let mut stream = self.net.connect(address).await.ok()?;
         if let Some(authority) = options.authority {
-            let expected = Expected::Authority(authority);
+            let expected = Expected::Ca(authority);
             (stream, _) = self.tls.connect(stream, expected).await.ok()?;
         }
         let connection = Connection {

@@ -1,5 +1,6 @@
-//! Orders certificates by ACME: the production implementation of [`manager::acme::Authority`], with
-//! `instant-acme`. A separate crate, so that the simulator links no other HTTP client.
+//! Orders certificates by ACME: the production implementation of
+//! [`manager::acme::CertificateAuthority`], with `instant-acme`. A separate crate, so that the
+//! simulator links no other HTTP client.
 //!
 //! Reading order: this file, the steps of an order; `session`, their requests and errors. It does
 //! not decide when to order, and keeps nothing. `ci/compat/acme` tests it against Pebble.
@@ -11,7 +12,7 @@ use instant_acme::{
     Account, AuthorizationStatus, ChallengeType, Error, Identifier, Key, NewOrder, OrderStatus,
     RetryPolicy,
 };
-use manager::acme::{Authority, Failure, Pending};
+use manager::acme::{CertificateAuthority, Failure, Pending};
 use reqwest::Certificate;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use session::Session;
@@ -24,8 +25,8 @@ const POLLS: RetryPolicy = RetryPolicy::new()
     .backoff(1.5)
     .timeout(Duration::from_secs(90));
 
-/// The authority of the settings. It is not contacted until a route needs it.
-pub fn open(settings: &base::config::Acme) -> Result<Arc<dyn Authority>, String> {
+/// The CA of the settings. It is not contacted until a route needs it.
+pub fn open(settings: &base::config::Acme) -> Result<Arc<dyn CertificateAuthority>, String> {
     // An error means that another part of this program has chosen a provider; any is fine.
     drop(rustls::crypto::ring::default_provider().install_default());
     let directory = settings.directory.as_deref().unwrap_or(LETS_ENCRYPT);
@@ -59,7 +60,7 @@ struct Server {
     roots: Option<Vec<Certificate>>,
 }
 
-impl Authority for Server {
+impl CertificateAuthority for Server {
     fn directory(&self) -> &str {
         &self.directory
     }

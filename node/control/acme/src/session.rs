@@ -1,4 +1,4 @@
-//! The requests of one call to the authority, and its errors in plain words.
+//! The requests of one call to the CA, and its errors in plain words.
 
 use base::sync::lock;
 use bytes::Bytes;

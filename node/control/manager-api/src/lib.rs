@@ -339,7 +339,7 @@ pub struct Handle {
     /// Queue of the replica.
     requests: mpsc::Sender<Request>,
     /// Places in that queue for reads of history.
-    history_places: Arc<Semaphore>,
+    history_permits: Arc<Semaphore>,
     watches: Arc<Mutex<watches::Registry>>,
     status: watch::Receiver<Status>,
     /// The applied state.
@@ -362,8 +362,8 @@ pub struct Handle {
     /// Renders the node's metrics as Prometheus text.
     metrics: std::sync::Arc<dyn Fn() -> String + Send + Sync>,
     restart: restart::Restart,
-    /// When a leader last confirmed that the applied rights are current.
-    rights_confirmed_at: Arc<Mutex<Option<Instant>>>,
+    /// When a leader last confirmed that the applied permissions are current.
+    permissions_confirmed_at: Arc<Mutex<Option<Instant>>>,
     /// A time of the log, and when this node has first seen it.
     log_time: Arc<Mutex<(Instant, u64)>>,
     site_lease: Arc<Mutex<Option<site::SiteLease>>>,
@@ -380,7 +380,7 @@ impl Handle {
         metrics: std::sync::Arc<dyn Fn() -> String + Send + Sync>,
     ) -> Self {
         Handle {
-            history_places: watches::history::places(&requests),
+            history_permits: watches::history::permits(&requests),
             watches: Arc::default(),
             requests,
             status,
@@ -395,7 +395,7 @@ impl Handle {
             timeout,
             metrics,
             restart: restart::Restart::default(),
-            rights_confirmed_at: Arc::default(),
+            permissions_confirmed_at: Arc::default(),
             log_time: Arc::default(),
             site_lease: Arc::default(),
         }
@@ -435,8 +435,8 @@ impl Handle {
         self.tls.as_ref()
     }
 
-    /// Whether requests need rights. Until a manager knows the setting of a new cluster, it follows
-    /// the configuration with which the cluster was created.
+    /// Whether requests need permissions. Until a manager knows the setting of a new cluster, it
+    /// follows the configuration with which the cluster was created.
     pub fn auth_mode(&self) -> AuthMode {
         let access = Arc::clone(&self.cluster.cluster.borrow().access.settings);
         if access.is_set {
@@ -451,14 +451,11 @@ impl Handle {
         }
     }
 
-    /// The authorities whose certificates the cluster accepts; none before there is one.
+    /// The CAs whose certificates the cluster accepts; none before there is one.
     pub fn trust(&self) -> Option<TrustBundle> {
         let cluster = self.status.borrow().cluster_id;
         let state = self.cluster.cluster.borrow();
-        state
-            .access
-            .usable_authority()
-            .map(|record| record.trust(cluster))
+        state.access.usable_ca().map(|record| record.trust(cluster))
     }
 
     /// Whether the holder of a certificate was removed, or the certificate revoked, as far as this
@@ -521,7 +518,7 @@ impl Handle {
     }
 
     /// Waits until this node has loaded its state after its start. Until then the state is empty or
-    /// outdated, and says nothing about rights.
+    /// outdated, and says nothing about permissions.
     pub async fn wait_until_loaded(&self, timeout: Option<Duration>) -> Result<(), Error> {
         if self.is_loaded() {
             return Ok(());

@@ -51,7 +51,7 @@ struct WorkerContact {
     /// When a heartbeat last said that nothing is left to report, in the leader's time,
     /// milliseconds.
     reported_ms: Option<u64>,
-    /// The authority whose certificate its last heartbeat came with; zero for none.
+    /// The CA whose certificate its last heartbeat came with; zero for none.
     authority: u64,
 }
 

@@ -1,9 +1,9 @@
-//! The effect of each command: `rights`, the settings, API keys and certificates; `tokens`;
+//! The effect of each command: `permissions`, the settings, API keys and certificates; `tokens`;
 //! `keyring`, the data key and its rotation; `machine_keys`.
 
 mod keyring;
 mod machine_keys;
-mod rights;
+mod permissions;
 mod tokens;
 
 use crate::records::Key;
@@ -34,7 +34,7 @@ impl Access {
             } => Ok(self.share_key(*key, *node, *public_key, share, at)),
             Command::KeyringLeave { node } => Ok(self.leave_keyring(*node)),
             Command::KeysRotate { rotation } => self.rotate_keys(rotation, at),
-            Command::AuthorityRetire => Ok(self.retire_authority(at)),
+            Command::AuthorityRetire => Ok(self.retire_ca(at)),
             Command::ClientCredentialIssue { until_ms } => {
                 Ok(self.note_client_credential(*until_ms))
             }
@@ -49,7 +49,7 @@ impl Access {
                 Ok(self.set_read_only(*read_only, *ttl_ms, at))
             }
             Command::CertificatesRequire => Ok(self.require_certificates(at)),
-            Command::AuthorityCreate { authority } => self.create_authority(authority, at),
+            Command::AuthorityCreate { authority } => self.create_ca(authority, at),
             Command::ApiKeyCreate { key } => self.create_api_key(key, at),
             Command::ApiKeyRotate {
                 id,

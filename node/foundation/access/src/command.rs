@@ -1,6 +1,6 @@
 //! Commands about access, as they are stored in the log.
 
-use crate::{AuthMode, KeyRotation, Quota, StoredAuthority, TokenRole};
+use crate::{AuthMode, KeyRotation, Quota, StoredCa, TokenRole};
 use base::feature_level;
 use base::records::{JsonCommand, write};
 use base::types::{Incarnation, NodeId};
@@ -57,9 +57,9 @@ pub enum Command {
     },
     /// Removes a former member from the keyring.
     KeyringLeave { node: NodeId },
-    /// Replaces the data key and the authority. Refused if they have changed meanwhile.
+    /// Replaces the data key and the CA. Refused if they have changed meanwhile.
     KeysRotate { rotation: Box<KeyRotation> },
-    /// Ends the acceptance of the previous authority.
+    /// Ends the acceptance of the previous CA.
     AuthorityRetire,
     /// A client gets a certificate or signed token that expires by this time.
     ClientCredentialIssue { until_ms: u64 },
@@ -74,7 +74,7 @@ pub enum Command {
         /// SHA-256 of the token's text, hex.
         token_hash: String,
     },
-    /// Sets whether requests need rights.
+    /// Sets whether requests need permissions.
     AuthModeSet { mode: AuthMode },
     /// Refuses commands that change data, or accepts them again.
     ReadOnlySet {
@@ -87,7 +87,7 @@ pub enum Command {
     CertificatesRequire,
     /// Stores the certificate authority that a manager created. Refused if the cluster has one
     /// whose private key can be decrypted.
-    AuthorityCreate { authority: StoredAuthority },
+    AuthorityCreate { authority: StoredCa },
     /// Creates an API key. Its times are moved to the entry's time stamp.
     ApiKeyCreate { key: ApiKey },
     /// Gives an API key a new secret. Refused if the key has ended.
@@ -117,7 +117,11 @@ impl Command {
     pub fn feature_level(&self) -> u32 {
         let is_new = match self {
             Command::ApiKeyCreate { key } => {
-                key.member.is_some() || key.grants.iter().any(identity::rights::Grant::needs_owners)
+                key.member.is_some()
+                    || key
+                        .grants
+                        .iter()
+                        .any(identity::permissions::Grant::needs_owners)
             }
             Command::KeysRotate { rotation } => rotation
                 .authority

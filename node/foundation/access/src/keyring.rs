@@ -1,7 +1,7 @@
-//! The data key, which encrypts secrets and the authority, and who has a share of it.
+//! The data key, which encrypts secrets and the CA, and who has a share of it.
 
 use base::types::NodeId;
-use identity::AuthorityRecord;
+use identity::CaRecord;
 use secrets::seal::{PublicKey, Sealed};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ pub struct PreviousKey {
     pub sealed: Sealed,
 }
 
-/// A new data key and a new authority.
+/// A new data key and a new CA.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRotation {
     /// The previous data key. Its id is that of the key which is replaced.
@@ -38,8 +38,8 @@ pub struct KeyRotation {
     /// The new data key, encrypted for each manager. Not a map: inside a command, `serde` cannot
     /// read keys that are numbers.
     pub managers: Vec<(NodeId, Holder)>,
-    /// Encrypted with the new data key. None if the cluster has no authority.
-    pub authority: Option<AuthorityRecord>,
+    /// Encrypted with the new data key. None if the cluster has no CA.
+    pub authority: Option<CaRecord>,
 }
 
 /// A manager in the keyring.

@@ -1,10 +1,10 @@
 //! Replicated state of access: who may connect, join and ask, and how much. Pure.
 //!
-//! Reading order: [`Access`], here; `settings`, the auth mode and the authority; `token`, joining;
+//! Reading order: [`Access`], here; `settings`, the auth mode and the CA; `token`, joining;
 //! `keyring`, the data key; `quota`, rates of Kafka clients; `command`; `apply`, their effect;
 //! `records`, the stored form. [`base::records`] has the rules for all of them.
 //!
-//! Not here: certificates, API keys and rights as values (crate `identity`), and the values of
+//! Not here: certificates, API keys and permissions as values (crate `identity`), and the values of
 //! secrets (crate `fleet`).
 
 mod apply;
@@ -18,12 +18,12 @@ mod token;
 pub use command::Command;
 pub use keyring::{Holder, KeyRotation, Keyring, PreviousKey, SEALED_LEN_MAX};
 pub use quota::{QUOTAS_MAX, Quota, rate_of};
-pub use settings::{AccessSettings, AuthMode, ReadOnly, Revocation, StoredAuthority};
+pub use settings::{AccessSettings, AuthMode, ReadOnly, Revocation, StoredCa};
 pub use token::{Admission, Token, TokenRole, token_hash};
 
 use base::map::PersistentMap;
 use base::records::Changes;
-use identity::{ApiKey, AuthorityRecord, Peer, Serial};
+use identity::{ApiKey, CaRecord, Peer, Serial};
 use std::sync::Arc;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -40,10 +40,10 @@ pub struct Access {
 }
 
 impl Access {
-    /// The authority, if managers that have the data key can use it.
-    pub fn usable_authority(&self) -> Option<&AuthorityRecord> {
+    /// The CA, if managers that have the data key can use it.
+    pub fn usable_ca(&self) -> Option<&CaRecord> {
         let authority = self.settings.authority.as_ref();
-        let has_key = |authority: &&StoredAuthority| authority.data_key == self.keyring.id;
+        let has_key = |authority: &&StoredCa| authority.data_key == self.keyring.id;
         let usable = authority.filter(|authority| has_key(authority) && !self.keyring.is_empty());
         usable.map(|authority| &authority.record)
     }

@@ -1,11 +1,11 @@
-//! Whether requests need rights, the certificate authority, and revoked certificates.
+//! Whether requests need permissions, the certificate authority, and revoked certificates.
 
 use crate::quota::Quota;
-use identity::AuthorityRecord;
+use identity::CaRecord;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The settings of access, and the authority.
+/// The settings of access, and the CA.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessSettings {
     #[serde(default)]
@@ -23,7 +23,7 @@ pub struct AccessSettings {
     pub quotas: Vec<Quota>,
     /// None until a manager has created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub authority: Option<StoredAuthority>,
+    pub authority: Option<StoredCa>,
     /// All client certificates and signed tokens expire by this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clients_until_ms: Option<u64>,
@@ -58,7 +58,7 @@ impl AccessSettings {
     }
 }
 
-/// Whether requests need rights.
+/// Whether requests need permissions.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display,
 )]
@@ -68,9 +68,9 @@ pub enum AuthMode {
     /// Everybody may do everything.
     #[default]
     Off,
-    /// Requests without the necessary rights are allowed and logged.
+    /// Requests without the necessary permissions are allowed and logged.
     Warn,
-    /// Requests without the necessary rights are refused.
+    /// Requests without the necessary permissions are refused.
     Required,
 }
 
@@ -88,10 +88,10 @@ impl AuthMode {
 
 /// The certificate authority of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredAuthority {
+pub struct StoredCa {
     /// The data key that encrypts its private key ([`crate::Keyring::id`]).
     pub data_key: u64,
-    pub record: AuthorityRecord,
+    pub record: CaRecord,
 }
 
 /// A certificate that is refused, although its holder was not removed.

@@ -1,5 +1,5 @@
-//! Admin keys: short-lived keys with all rights, for operators who have no API key, such as the
-//! first administrator of a cluster, or after the last API key was lost.
+//! Admin keys: short-lived keys with all permissions, for operators who have no API key, such as
+//! the first administrator of a cluster, or after the last API key was lost.
 //!
 //! Whoever can read the data directory of a manager can make one there, also while no manager runs:
 //! the private key of the manager's certificate signs it. Every manager accepts it until it ends,

@@ -8,7 +8,7 @@
 //! lists name the key, a hash of the text, and the [`ScramVerifier`] of the same text.
 
 use crate::name::{Subject, UserName};
-use crate::rights::{Grants, MissingRight};
+use crate::permissions::{Grants, MissingPermission};
 use crate::scram::{ITERATIONS, ScramHash, ScramVerifier};
 use base::types::NodeId;
 use base16ct::lower::{decode_vec, encode_string};
@@ -94,7 +94,7 @@ impl ApiKey {
         expires_ms: Option<u64>,
         now_ms: u64,
         rng: &mut impl RngCore,
-    ) -> Result<(ApiKeyText, ApiKey), MissingRight> {
+    ) -> Result<(ApiKeyText, ApiKey), MissingPermission> {
         maker.check_includes(&grants)?;
         let id = random_hex::<ID_BYTES>(rng);
         let salt = random_hex::<SALT_BYTES>(rng);
@@ -117,14 +117,14 @@ impl ApiKey {
 
     /// Gives the key a new secret. The old one is accepted for `overlap`, at most [`OVERLAP_MAX`].
     /// A secret from before an unfinished rotation ends at once. Refused if `caller`, who learns
-    /// the new secret, does not have all rights of the key.
+    /// the new secret, does not have all permissions of the key.
     pub fn rotate(
         &self,
         caller: &Grants,
         overlap: Duration,
         now_ms: u64,
         rng: &mut impl RngCore,
-    ) -> Result<(ApiKeyText, ApiKey), MissingRight> {
+    ) -> Result<(ApiKeyText, ApiKey), MissingPermission> {
         caller.check_includes(&self.grants)?;
         let (text, secret) = new_secret(&self.id, &self.salt, self.iterations, rng);
         Ok((text, self.with_secret(secret, overlap, now_ms)))
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_makes_a_key_with_more_rights_than_their_own() {
+    fn nobody_makes_a_key_with_more_permissions_than_their_own() {
         let maker = Grants::parse(["admin:topic/orders"]).unwrap();
         let make = |grant| {
             let grants = Grants::parse([grant]).unwrap();

@@ -31,10 +31,10 @@ struct Parsed {
     valid_until_ms: u64,
     key: Fingerprint,
     identity: Option<Identity>,
-    is_authority: bool,
+    is_ca: bool,
 }
 
-/// The serial number of a certificate: unique among the certificates of an authority.
+/// The serial number of a certificate: unique among the certificates of a CA.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Serial(Vec<u8>);
 
@@ -69,7 +69,7 @@ impl Certificate {
             valid_until_ms: ms(body.validity().not_after),
             key: Fingerprint::of(&public),
             identity: names.and_then(|(_, names)| identity_in(&names)),
-            is_authority: constraints.is_some_and(|(_, constraints)| constraints.ca),
+            is_ca: constraints.is_some_and(|(_, constraints)| constraints.ca),
         })))
     }
 
@@ -96,14 +96,14 @@ impl Certificate {
         self.0.key
     }
 
-    /// The holder; none for an authority and for certificates of other systems.
+    /// The holder; none for a CA and for certificates of other systems.
     pub fn identity(&self) -> Option<&Identity> {
         self.0.identity.as_ref()
     }
 
     /// Whether the holder may issue certificates.
-    pub fn is_authority(&self) -> bool {
-        self.0.is_authority
+    pub fn is_ca(&self) -> bool {
+        self.0.is_ca
     }
 
     /// The holder's name in DER.
@@ -142,13 +142,13 @@ impl Certificate {
 
     /// As [`Certificate::names_issuer`], for the CA with this fingerprint.
     pub fn names_issuer_key(&self, authority: Fingerprint) -> bool {
-        let name = crate::authority::authority_name(authority).to_der();
+        let name = crate::ca::ca_name(authority).to_der();
         name.is_ok_and(|name| name == self.0.issuer)
     }
 
-    /// Whether this is the certificate of an authority that issued it itself.
+    /// Whether this is the certificate of a CA that issued it itself.
     pub fn is_root(&self) -> bool {
-        self.is_authority() && self.names_issuer(self)
+        self.is_ca() && self.names_issuer(self)
     }
 }
 

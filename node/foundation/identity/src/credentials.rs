@@ -1,4 +1,4 @@
-//! What a node or person keeps on disk: private key, certificate, and the authorities to trust, in
+//! What a node or person keeps on disk: private key, certificate, and the CAs to trust, in
 //! one file, so that they always fit together. Also decides when to renew.
 //!
 //! The file is PEM, so `curl --cert FILE --cacert FILE` and `openssl` can read it.
@@ -29,7 +29,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Puts together what the authority answered and the key that was made for it. Refused if they
+    /// Puts together what the CA answered and the key that was made for it. Refused if they
     /// do not fit.
     pub fn new(
         key: PrivateKey,
@@ -80,14 +80,14 @@ impl Credentials {
         &self.trust
     }
 
-    /// The same credentials with newer authorities, as managers send them during a rotation.
+    /// The same credentials with newer CAs, as managers send them during a rotation.
     pub fn with_trust(&self, trust: TrustBundle) -> Result<Self, Malformed> {
         Credentials::new(self.key.clone(), self.certificate.clone(), trust)
     }
 
     /// When to ask for the next certificate, milliseconds since the Unix epoch: after half of its
     /// lifetime, at the latest after four fifths. At once if it is out of date; soon if another
-    /// authority issued it. Draws a random number, so call it once for each change.
+    /// CA issued it. Draws a random number, so call it once for each change.
     pub fn renewal_ms(&self, now_ms: u64, rng: &mut impl RngCore) -> u64 {
         let (from, until) = (
             self.certificate.valid_from_ms(),
@@ -105,7 +105,7 @@ impl Credentials {
         from + lifetime / 2 + random % (lifetime / 10 * 3).max(1)
     }
 
-    /// The file: private key, certificate, then the authorities.
+    /// The file: private key, certificate, then the CAs.
     pub fn to_pem(&self) -> Zeroizing<String> {
         // Long enough, so that no part of the key stays behind in a smaller buffer.
         let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX));
@@ -153,7 +153,7 @@ impl Credentials {
     }
 }
 
-/// What a manager answers to a signing request: the certificate, then the authorities.
+/// What a manager answers to a signing request: the certificate, then the CAs.
 pub fn answer_pem(certificate: &Certificate, trust: &TrustBundle) -> String {
     pem("CERTIFICATE", certificate.der()) + &trust.to_pem()
 }

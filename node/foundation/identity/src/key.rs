@@ -20,7 +20,7 @@ const KEY_BYTES: usize = 32;
 #[derive(Clone)]
 pub struct PrivateKey(Box<SigningKey>);
 
-/// SHA-256 of a public key, as DER (`SubjectPublicKeyInfo`). Names an authority in join tokens.
+/// SHA-256 of a public key, as DER (`SubjectPublicKeyInfo`). Names a CA in join tokens.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fingerprint([u8; 32]);
 

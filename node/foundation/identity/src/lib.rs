@@ -1,15 +1,15 @@
-//! Who may connect, and what they may do. The crate has no state of its own: records of authorities
+//! Who may connect, and what they may do. The crate has no state of its own: records of CAs
 //! and API keys are values for the replicated state; time and random numbers are
 //! arguments. The crate `tls` has the connections.
 //!
-//! Reading order: [`name`], who there is; [`certificate`] and [`authority`], how they prove it;
+//! Reading order: [`name`], who there is; [`certificate`] and [`ca`], how they prove it;
 //! [`trust`], what a node believes; [`request`], how a node gets a certificate; [`credentials`],
 //! what it keeps (on disk: [`credentials_file`]); [`token`], how it joins.
-//! Then [`rights`], [`api_key`], [`signed_token`] and [`admin_key`].
+//! Then [`permissions`], [`api_key`], [`signed_token`] and [`admin_key`].
 //!
 //! ```text
-//!  founding: Authority::new ─▶ AuthorityRecord (key encrypted with the data key) ─▶ log
-//!  joining:  JoinToken ─▶ connect(Expected::Authority) ─▶ SigningRequest ─▶ issue
+//!  founding: CertificateAuthority::new ─▶ CaRecord (key encrypted with the data key) ─▶ log
+//!  joining:  JoinToken ─▶ connect(Expected::Ca) ─▶ SigningRequest ─▶ issue
 //!  then:     Credentials ─▶ Tls::install ─▶ accept / connect ─▶ Peer ─▶ Grants::check
 //! ```
 //!
@@ -25,14 +25,14 @@
 
 pub mod admin_key;
 pub mod api_key;
-pub mod authority;
+pub mod ca;
 pub mod certificate;
 pub mod credentials;
 pub mod credentials_file;
 pub mod key;
 pub mod name;
+pub mod permissions;
 pub mod request;
-pub mod rights;
 pub mod scram;
 pub mod signed_token;
 pub mod stack_scope;
@@ -40,12 +40,12 @@ pub mod token;
 pub mod trust;
 
 pub use api_key::ApiKey;
-pub use authority::{Authority, AuthorityRecord};
+pub use ca::{CaRecord, CertificateAuthority};
 pub use certificate::{Certificate, Serial};
 pub use credentials::Credentials;
 pub use key::{Fingerprint, PrivateKey};
 pub use name::{Identity, Subject, UserName};
+pub use permissions::{Grant, Grants, MissingPermission, Needed};
 pub use request::SigningRequest;
-pub use rights::{Grant, Grants, MissingRight, Needed};
 pub use token::JoinToken;
 pub use trust::{Peer, Rejection, TrustBundle};

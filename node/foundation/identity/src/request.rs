@@ -1,7 +1,7 @@
 //! Signing requests: a node or person makes a key, and asks for a certificate with a PKCS#10
 //! request. It proves possession of the key. The private key never leaves its machine.
 //!
-//! A request does not name its holder: the authority knows who asks.
+//! A request does not name its holder: the CA knows who asks.
 
 use crate::certificate::{CERTIFICATE_BYTES_MAX, Malformed};
 use crate::credentials::pem;

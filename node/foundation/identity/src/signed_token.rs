@@ -1,5 +1,5 @@
-//! Signed tokens: short-lived bearer tokens with the rights of an API key. They are JSON Web Tokens
-//! (RFC 7519) that the cluster's authority signs with ES256. Nothing is stored about them.
+//! Signed tokens: short-lived bearer tokens with the permissions of an API key. They are JSON Web
+//! Tokens (RFC 7519) that the cluster's CA signs with ES256. Nothing is stored about them.
 //!
 //! ```text
 //! HEADER.CLAIMS.SIGNATURE    each in base64url
@@ -9,7 +9,7 @@
 //! begin with that header and those of a certificate with a DER tag, so no signature fits both.
 
 use crate::api_key::SecretId;
-use crate::authority::Authority;
+use crate::ca::CertificateAuthority;
 use crate::certificate::Certificate;
 use crate::name::UserName;
 use crate::trust::TrustBundle;
@@ -54,7 +54,7 @@ pub enum TokenRefused {
     #[error("the token is incomplete, or was not created by `seaworthy api-key token`")]
     Malformed,
     #[error("the token was not signed by this cluster's CA")]
-    UnknownAuthority,
+    UnknownCa,
     #[error("the token belongs to another cluster, {0}")]
     OtherCluster(ClusterId),
     #[error("the token has expired")]
@@ -69,7 +69,7 @@ impl Claims {
 }
 
 /// Makes the text of a token.
-pub fn sign(authority: &Authority, claims: &Claims) -> Zeroizing<String> {
+pub fn sign(authority: &CertificateAuthority, claims: &Claims) -> Zeroizing<String> {
     let claims = serde_json::to_vec(claims).expect("claims are plain text and numbers");
     let signed = format!("{HEADER}.{}", URL_SAFE_NO_PAD.encode(claims));
     let signature: Signature = authority.key.signer().sign(signed.as_bytes());
@@ -78,12 +78,12 @@ pub fn sign(authority: &Authority, claims: &Claims) -> Zeroizing<String> {
 }
 
 /// Checks the text of a token at `now_ms`. Its API key is checked separately. `trust` is none on a
-/// manager that knows no authority.
+/// manager that knows no CA.
 pub fn check(text: &str, trust: Option<&TrustBundle>, now_ms: u64) -> Result<Claims, TokenRefused> {
     let (signed, claims, signature) = parse(text).ok_or(TokenRefused::Malformed)?;
     let is_signer = |root| has_signed(root, signed, &signature);
     let trust = trust.filter(|trust| trust.roots().any(is_signer));
-    if trust.ok_or(TokenRefused::UnknownAuthority)?.cluster != claims.cluster {
+    if trust.ok_or(TokenRefused::UnknownCa)?.cluster != claims.cluster {
         return Err(TokenRefused::OtherCluster(claims.cluster));
     }
     if now_ms < claims.end_ms() {

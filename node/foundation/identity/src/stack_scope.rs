@@ -4,7 +4,7 @@
 //! `shop-test`. So the API looks the owner up, and checks permissions for the *qualified name*
 //! `stack/OWNER/NAME`. No object has `/` in its name, so these never collide with plain names.
 
-use crate::rights::Kind;
+use crate::permissions::Kind;
 
 const MARKER: &str = "stack/";
 

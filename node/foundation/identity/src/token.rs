@@ -4,12 +4,12 @@
 //! swt-2-AUTHORITY-SECRET
 //! ```
 //!
-//! AUTHORITY is the fingerprint of the cluster's authority, in hex. The node sends the token only
-//! to a manager with a certificate of this authority ([`crate::Expected::Authority`]), so a
+//! AUTHORITY is the fingerprint of the cluster's CA, in hex. The node sends the token only
+//! to a manager with a certificate of this CA ([`crate::Expected::Ca`]), so a
 //! stranger who answers at the manager's address never sees it. The log has only the hash of the
 //! text.
 //!
-//! A cluster without an authority, such as a development cluster, gives tokens of the form
+//! A cluster without a CA, such as a development cluster, gives tokens of the form
 //! `swt-SECRET`. They work only as long as the cluster accepts connections without encryption.
 
 use crate::key::Fingerprint;
@@ -24,7 +24,7 @@ pub const PREFIX: &str = "swt-";
 const VERSION: &str = "2-";
 /// Length of the secret, bytes.
 const SECRET_BYTES: usize = 16;
-/// Length of the secret in tokens without authority, bytes.
+/// Length of the secret in tokens without CA, bytes.
 const PLAIN_SECRET_BYTES: usize = 32;
 
 /// A join token. Not printed by `Debug`.
@@ -49,7 +49,7 @@ impl JoinToken {
         }
     }
 
-    /// The authority of the cluster; none if it had no authority.
+    /// The CA of the cluster; none if it had no CA.
     pub fn authority(&self) -> Option<Fingerprint> {
         self.authority
     }

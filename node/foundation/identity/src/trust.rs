@@ -1,4 +1,4 @@
-//! What a node or person trusts: the authority of the cluster and, during a rotation, the previous
+//! What a node or person trusts: the CA of the cluster and, during a rotation, the previous
 //! one. Verifies the certificates of peers. Pure.
 
 use crate::certificate::{Certificate, Malformed, Serial};
@@ -20,16 +20,16 @@ pub(super) const HISTORY_MAX: usize = CHAIN_MAX - 2;
 /// Starts a line with a certificate of the history. Other programs would trust a PEM section.
 pub(super) const HISTORY_PREFIX: &str = "history: ";
 
-/// The authorities of a cluster. Public; every node and person has a copy.
+/// The CAs of a cluster. Public; every node and person has a copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustBundle {
     pub cluster: ClusterId,
-    /// The authority that issues certificates.
+    /// The CA that issues certificates.
     pub root: Certificate,
     /// The one before, while a rotation is unfinished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<Certificate>,
-    /// The current authority's key, certified by the previous authority.
+    /// The current CA's key, certified by the previous CA.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cross_signed: Option<Certificate>,
     /// The path from the current CA back to earlier ones: each CA, signed by its predecessor. It is
@@ -63,7 +63,7 @@ pub enum Rejection {
          what `api-key admin` prints on a manager; a node that missed `cluster rotate-keys` needs \
          a new join token"
     )]
-    UnknownAuthority,
+    UnknownCa,
     #[error("the peer belongs to another cluster, {0}")]
     OtherCluster(ClusterId),
     #[error("the peer's certificate has expired")]
@@ -82,9 +82,7 @@ impl Peer {
         let malformed = |reason: String| Rejection::Malformed(reason);
         let certificate = Certificate::from_der(certificate);
         let certificate = certificate.map_err(|error| malformed(error.to_string()))?;
-        let identity = certificate
-            .identity()
-            .filter(|_| !certificate.is_authority());
+        let identity = certificate.identity().filter(|_| !certificate.is_ca());
         let identity =
             identity.ok_or_else(|| malformed("it does not identify a node or user".to_owned()))?;
         Ok(Peer {
@@ -146,7 +144,7 @@ impl TrustBundle {
         let mut roots = roots.into_iter();
         let root = roots.next();
         let root = root.ok_or_else(|| Malformed("no CA certificate".to_owned()))?;
-        let cross_signed = others.into_iter().find(Certificate::is_authority);
+        let cross_signed = others.into_iter().find(Certificate::is_ca);
         Ok(TrustBundle {
             cluster,
             root,
@@ -156,7 +154,7 @@ impl TrustBundle {
         })
     }
 
-    /// The certificates of the authorities, for files and for clients such as `curl`.
+    /// The certificates of the CAs, for files and for clients such as `curl`.
     pub fn to_pem(&self) -> String {
         let trusted = self.cross_signed.iter().chain(self.roots());
         let sections = trusted.map(|certificate| pem("CERTIFICATE", certificate.der()));
@@ -180,7 +178,7 @@ impl TrustBundle {
         self.history.iter().chain(others)
     }
 
-    /// Whether `certificate` names the current authority as its issuer. If not, it must be renewed
+    /// Whether `certificate` names the current CA as its issuer. If not, it must be renewed
     /// before the rotation ends.
     pub fn is_current_issuer(&self, certificate: &Certificate) -> bool {
         certificate.names_issuer(&self.root)
@@ -205,7 +203,7 @@ impl TrustBundle {
     }
 
     /// As [`TrustBundle::verify`], but also accepts the certificates of another cluster with the
-    /// same authority: a cluster that is restored from a backup gets a new id. So the caller checks
+    /// same CA: a cluster that is restored from a backup gets a new id. So the caller checks
     /// the cluster.
     pub fn verify_restored(
         &self,
@@ -226,7 +224,7 @@ impl TrustBundle {
 }
 
 /// Verifies a server's certificate for a node that knows only the fingerprint of the cluster's
-/// authority, from its join token. The server sends the authority's certificate along.
+/// CA, from its join token. The server sends the CA's certificate along.
 pub fn verify_by_fingerprint(
     authority: Fingerprint,
     certificate: &[u8],
@@ -237,9 +235,9 @@ pub fn verify_by_fingerprint(
     let parsed = parsed.filter_map(|other| Certificate::from_der(other).ok());
     let root = parsed.into_iter().find(|other| {
         // The fingerprint covers the key, so any certificate of this key will do.
-        other.is_authority() && other.fingerprint() == authority
+        other.is_ca() && other.fingerprint() == authority
     });
-    let root = root.ok_or(Rejection::UnknownAuthority)?;
+    let root = root.ok_or(Rejection::UnknownCa)?;
     verify_chain(
         std::iter::once(&root),
         certificate,
@@ -282,9 +280,9 @@ fn verify_chain<'a>(
     let algorithms = &[webpki::ring::ECDSA_P256_SHA256];
     end.verify_for_usage(algorithms, &anchors, others, time, usage, None, None)
         .map_err(|error| match error {
-            webpki::Error::UnknownIssuer => Rejection::UnknownAuthority,
-            // A certificate that names our authority, but has another's signature.
-            webpki::Error::InvalidSignatureForPublicKey => Rejection::UnknownAuthority,
+            webpki::Error::UnknownIssuer => Rejection::UnknownCa,
+            // A certificate that names our CA, but has another's signature.
+            webpki::Error::InvalidSignatureForPublicKey => Rejection::UnknownCa,
             other => malformed(&other),
         })?;
     if !peer.identity.subject.is_node() {

@@ -99,7 +99,7 @@ pub trait Listener: Send {
 /// they wait in the queue of the operating system. The ports of a node use [`crate::serve`].
 pub struct LimitedListener {
     listener: Box<dyn Listener>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     clock: Clock,
 }
 
@@ -109,29 +109,29 @@ pub struct Accepted {
     /// The address of the client.
     pub peer: String,
     /// Counts the connection until it is dropped.
-    pub place: OwnedSemaphorePermit,
+    pub permit: OwnedSemaphorePermit,
 }
 
 impl LimitedListener {
-    /// `places` has a permit for each connection. Listeners may share it.
-    pub fn new(listener: Box<dyn Listener>, places: Arc<Semaphore>, clock: Clock) -> Self {
+    /// Each connection holds one of the `permits`. Listeners may share them.
+    pub fn new(listener: Box<dyn Listener>, permits: Arc<Semaphore>, clock: Clock) -> Self {
         LimitedListener {
             listener,
-            places,
+            permits,
             clock,
         }
     }
 
-    /// Waits for a place, then for a connection. After an error it pauses, so callers may call it
+    /// Waits for a permit, then for a connection. After an error it pauses, so callers may call it
     /// again immediately.
     pub async fn accept(&mut self) -> io::Result<Accepted> {
-        let place = Arc::clone(&self.places).acquire_owned().await;
-        let place = place.expect("the semaphore is never closed");
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
+        let permit = permit.expect("the semaphore is never closed");
         match self.listener.accept().await {
             Ok((stream, peer)) => Ok(Accepted {
                 stream,
                 peer,
-                place,
+                permit,
             }),
             Err(error) => {
                 self.clock.sleep(ACCEPT_PAUSE).await;

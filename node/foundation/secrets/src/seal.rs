@@ -67,7 +67,7 @@ pub enum SealContext<'a> {
         version: u64,
     },
     /// The private key of the certificate authority with this fingerprint, in the log.
-    Authority { fingerprint: &'a str },
+    Ca { fingerprint: &'a str },
     /// The data key before the current one, encrypted with the current one.
     PreviousKey { id: u64 },
     /// A value that is sent to a manager of the standby site.
@@ -92,7 +92,7 @@ impl SealContext<'_> {
                 name,
                 version,
             } => (3, worker, name, version),
-            SealContext::Authority { fingerprint } => (4, 0, fingerprint, 0),
+            SealContext::Ca { fingerprint } => (4, 0, fingerprint, 0),
             SealContext::Recovery { cluster, item } => (5, cluster, item, 0),
             SealContext::PreviousKey { id } => (6, id, "", 0),
             SealContext::Site { name, version } => (7, 0, name, version),

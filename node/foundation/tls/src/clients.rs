@@ -1,7 +1,7 @@
 //! TLS on the ports for other people's programs: the clients of etcd and Kafka.
 //!
-//! Unlike nodes, they may use TLS 1.2 and RSA, and certificates of the operator's own authority.
-//! That authority is trusted only here, so it can never make a node.
+//! Unlike nodes, they may use TLS 1.2 and RSA, and certificates of the operator's own CA.
+//! That CA is trusted only here, so it can never make a node.
 
 use crate::builtin::{ProxyRequest, Tenant};
 use crate::first_bytes::FirstBytes;
@@ -30,9 +30,9 @@ use tokio_rustls::TlsAcceptor;
 #[derive(Clone, Default)]
 pub(crate) struct ClientRules {
     pub(crate) requirement: TlsRequirement,
-    /// Shown instead of the certificate of the cluster's authority.
+    /// Shown instead of the certificate of the cluster's CA.
     pub(crate) certified: Option<Arc<CertifiedKey>>,
-    /// Trusted besides the cluster's authority.
+    /// Trusted besides the cluster's CA.
     pub(crate) authorities: Option<Arc<dyn ClientCertVerifier>>,
 }
 
@@ -47,12 +47,12 @@ pub struct Handshake {
     pub tenant: Option<Arc<Tenant>>,
 }
 
-/// A verified certificate. Its connection ends when it expires, or its authority is not trusted any
+/// A verified certificate. Its connection ends when it expires, or its CA is not trusted any
 /// more: the client then connects with its renewed one.
 pub enum ClientCertificate {
     /// From `seaworthy api-key certificate`: it names one secret of an API key.
     Cluster(Peer),
-    /// From the operator's authority: its common name is the user of an API key.
+    /// From the operator's CA: its common name is the user of an API key.
     External {
         name: String,
         /// The key that was found last, so that a request need not search all of them.
@@ -61,8 +61,8 @@ pub enum ClientCertificate {
 }
 
 impl ClientCertificate {
-    /// The API key whose rights the holder has. Of several keys of one user, the oldest valid one
-    /// counts, so a new key cannot change what a certificate may do.
+    /// The API key whose permissions the holder has. Of several keys of one user, the oldest valid
+    /// one counts, so a new key cannot change what a certificate may do.
     pub fn key<'k>(
         &self,
         keys: &'k PersistentMap<String, ApiKey>,
@@ -144,7 +144,7 @@ impl Tls {
             let has_new_trust = current.borrow_and_update().has_changed();
             let has_new_rules = rules.borrow_and_update().has_changed();
             if (has_new_trust || has_new_rules) && tls.verify_client(&first, &others).is_err() {
-                return Err(Rejection::UnknownAuthority);
+                return Err(Rejection::UnknownCa);
             }
             Ok(())
         };
@@ -196,8 +196,8 @@ impl Tls {
         let parsed = Certificate::from_der(first);
         let parsed = parsed.map_err(|error| to_rustls(Rejection::Malformed(error.0)))?;
         let now_ms = self.0.clock.wall_ms();
-        let unknown = || to_rustls(Rejection::UnknownAuthority);
-        // Only the cluster's authority can vouch for a name of the cluster.
+        let unknown = || to_rustls(Rejection::UnknownCa);
+        // Only the cluster's CA can vouch for a name of the cluster.
         let holder = if parsed.identity().is_some() {
             let trust = self.0.current.borrow().trust.clone().ok_or_else(unknown)?;
             let peer = Callers::Anyone.check(&trust, first, others, now_ms);
@@ -229,7 +229,7 @@ struct Verifier {
     tls: Tls,
     algorithms: WebPkiSupportedAlgorithms,
     is_mandatory: bool,
-    /// Names of the authorities: clients choose their certificate by them.
+    /// Names of the CAs: clients choose their certificate by them.
     hints: Vec<DistinguishedName>,
 }
 

@@ -1,4 +1,4 @@
-//! The operator's own certificates, keys and authorities, as PEM files.
+//! The operator's own certificates, keys and CAs, as PEM files.
 
 use crate::Tls;
 use crate::clients::ClientRules;
@@ -33,7 +33,7 @@ pub struct PemFile {
 pub struct PemFiles {
     /// Its certificate with the chain, and its private key.
     pub own: Option<(PemFile, PemFile)>,
-    /// The authorities of the other side.
+    /// The CAs of the other side.
     pub authorities: Option<PemFile>,
 }
 

@@ -82,7 +82,7 @@ pub enum Callers {
     /// Managers of this cluster: the port between managers, and the port of a worker.
     Managers,
     /// Everyone; a certificate is optional. Requests are checked one by one. Workers may belong to
-    /// another cluster with the same authority: the one from which this cluster was restored.
+    /// another cluster with the same CA: the one from which this cluster was restored.
     Anyone,
 }
 
@@ -118,15 +118,15 @@ pub enum Expected {
     /// Any manager of the cluster, or of one that was restored from it.
     AnyManager,
     Worker(WorkerId),
-    /// Any manager of the cluster with this authority, for a node that has only a join token. The
+    /// Any manager of the cluster with this CA, for a node that has only a join token. The
     /// caller shows no certificate.
-    Authority(Fingerprint),
+    Ca(Fingerprint),
 }
 
 /// A connection that did not come about.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The cluster has no authority yet, or this node no certificate.
+    /// The cluster has no CA yet, or this node no certificate.
     #[error("this node has no certificate yet")]
     NotReady,
     #[error("no TLS handshake within {HANDSHAKE_TIMEOUT:?}")]
@@ -151,7 +151,7 @@ pub enum Refused {
     #[error("the peer reports that this certificate has expired")]
     Expired,
     #[error("the peer does not trust the CA of this certificate")]
-    UnknownAuthority,
+    UnknownCa,
     #[error("the peer requires a certificate")]
     CertificateRequired,
     #[error("the peer rejected this certificate")]
@@ -183,7 +183,7 @@ impl Tls {
     }
 
     /// Uses these credentials for all further connections. Open ones end if these credentials
-    /// do not trust the authority of the peer.
+    /// do not trust the CA of the peer.
     pub fn install(&self, credentials: &Credentials) -> Result<(), Malformed> {
         let malformed = |error: rustls::Error| Malformed(error.to_string());
         let trust = Arc::new(credentials.trust().clone());
@@ -295,7 +295,7 @@ impl Tls {
         let current = changes.borrow_and_update().clone();
         let verifier = ServerVerifier {
             trust: match expected {
-                Expected::Authority(_) => None,
+                Expected::Ca(_) => None,
                 _ => Some(current.trust.ok_or(Error::NotReady)?),
             },
             expected,
@@ -311,7 +311,7 @@ impl Tls {
             .expect("ring supports TLS 1.3")
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
-        let is_known = !matches!(expected, Expected::Authority(_));
+        let is_known = !matches!(expected, Expected::Ca(_));
         let mut config = match current.certified.filter(|_| is_known) {
             Some(certified) => {
                 config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))
@@ -412,20 +412,20 @@ impl Expected {
         now_ms: u64,
     ) -> Result<Peer, Rejection> {
         let peer = match (self, trust) {
-            (Expected::Authority(authority), _) => {
+            (Expected::Ca(authority), _) => {
                 verify_by_fingerprint(authority, certificate, others, now_ms)?
             }
             (Expected::AnyManager, Some(trust)) => {
                 trust.verify_restored(certificate, others, Usage::Server, now_ms)?
             }
             (_, Some(trust)) => trust.verify(certificate, others, Usage::Server, now_ms)?,
-            (_, None) => return Err(Rejection::UnknownAuthority),
+            (_, None) => return Err(Rejection::UnknownCa),
         };
         let actual = &peer.identity.subject;
         let is_expected = match self {
             Expected::Manager(id) => *actual == Subject::Manager(id),
             Expected::Worker(id) => *actual == Subject::Worker(id),
-            Expected::AnyManager | Expected::Authority(_) => matches!(actual, Subject::Manager(_)),
+            Expected::AnyManager | Expected::Ca(_) => matches!(actual, Subject::Manager(_)),
         };
         if !is_expected {
             return Err(Rejection::Unexpected {
@@ -442,7 +442,7 @@ impl std::fmt::Display for Expected {
         match self {
             Expected::Manager(id) => Subject::Manager(*id).fmt(out),
             Expected::Worker(id) => Subject::Worker(*id).fmt(out),
-            Expected::AnyManager | Expected::Authority(_) => out.write_str("a manager"),
+            Expected::AnyManager | Expected::Ca(_) => out.write_str("a manager"),
         }
     }
 }
@@ -457,7 +457,7 @@ pub fn refused(error: &io::Error) -> Option<Refused> {
     match alert {
         AlertDescription::CertificateRevoked => Some(Refused::Revoked),
         AlertDescription::CertificateExpired => Some(Refused::Expired),
-        AlertDescription::UnknownCA => Some(Refused::UnknownAuthority),
+        AlertDescription::UnknownCA => Some(Refused::UnknownCa),
         AlertDescription::CertificateRequired => Some(Refused::CertificateRequired),
         AlertDescription::CertificateUnknown
         | AlertDescription::BadCertificate
@@ -490,7 +490,7 @@ fn from_rustls(error: &CertificateError) -> Option<Rejection> {
         CertificateError::Revoked => Some(Rejection::Revoked),
         CertificateError::Expired => Some(Rejection::Expired),
         CertificateError::NotValidYet => Some(Rejection::NotYetValid),
-        CertificateError::UnknownIssuer => Some(Rejection::UnknownAuthority),
+        CertificateError::UnknownIssuer => Some(Rejection::UnknownCa),
         _ => None,
     }
 }

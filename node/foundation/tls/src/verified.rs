@@ -1,4 +1,4 @@
-//! A connection whose peer is verified again when this side trusts other authorities. Otherwise the
+//! A connection whose peer is verified again when this side trusts other CAs. Otherwise the
 //! connections that somebody has opened with a stolen certificate would outlive the rotation that
 //! is meant to end them.
 
@@ -22,7 +22,7 @@ pub(super) struct VerifiedStream {
 }
 
 impl VerifiedStream {
-    /// `current` has seen the authorities with which the peer was verified.
+    /// `current` has seen the CAs with which the peer was verified.
     pub(super) fn new(
         stream: Stream,
         mut current: watch::Receiver<Current>,

@@ -24,7 +24,7 @@ pub(super) struct ClientVerifier {
     pub(super) callers: Callers,
     pub(super) is_revoked: IsRevoked,
     pub(super) provider: Arc<CryptoProvider>,
-    /// Names of the authorities: browsers offer only certificates of these.
+    /// Names of the CAs: browsers offer only certificates of these.
     pub(super) hints: Vec<DistinguishedName>,
 }
 
@@ -150,7 +150,7 @@ pub(super) fn to_rustls(rejection: Rejection) -> rustls::Error {
         Rejection::Revoked => CertificateError::Revoked,
         Rejection::Expired => CertificateError::Expired,
         Rejection::NotYetValid => CertificateError::NotValidYet,
-        Rejection::UnknownAuthority => CertificateError::UnknownIssuer,
+        Rejection::UnknownCa => CertificateError::UnknownIssuer,
         other => CertificateError::Other(OtherError(Arc::new(other))),
     })
 }

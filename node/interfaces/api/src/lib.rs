@@ -58,7 +58,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Maximum number of plans computed at the same time.
 const PLANS_MAX: usize = 1;
-/// Shortest time between two log lines about requests without the necessary rights.
+/// Shortest time between two log lines about requests without the necessary permissions.
 const UNAUTHORIZED_PAUSE: Duration = Duration::from_secs(1);
 
 /// Settings of the API server.
@@ -100,7 +100,7 @@ struct Api {
     node_header: Option<HeaderValue>,
     /// Random numbers for tokens and API keys.
     token_rng: Mutex<ChaCha8Rng>,
-    /// When a request without the necessary rights was last logged.
+    /// When a request without the necessary permissions was last logged.
     unauthorized_at: Mutex<Option<Instant>>,
     /// None: requests have no limits.
     admission: Option<Arc<proxy::admission::Admission>>,

@@ -17,7 +17,9 @@ use bytes::Bytes;
 use manager_api::publisher::Publisher;
 use state::{ClusterState, MemberChange};
 
-use identity::{Authority, Credentials, Identity, Peer, PrivateKey, SigningRequest, Subject};
+use identity::{
+    CertificateAuthority, Credentials, Identity, Peer, PrivateKey, SigningRequest, Subject,
+};
 use kv::WatchBatch;
 use kv::command::{
     Delete, DeleteDone, Get, GetDone, KeyEvent, KeyValue, LeaseDone, Put, PutDone, Refused, Step,
@@ -208,7 +210,7 @@ impl TestServer {
     /// cluster of the server.
     pub fn certify(&mut self, caller: Subject) {
         let mut rng = Rngs::from_seed([5; 32]).stream("test");
-        let authority = Authority::new(PrivateKey::generate(&mut rng));
+        let authority = CertificateAuthority::new(PrivateKey::generate(&mut rng));
         let record = authority.seal(&DataKey::generate(&mut rng), &mut rng);
         let (cluster, now_ms) = (status().cluster_id, self.env.clock.wall_ms());
         let mut install = |tls: &Tls, subject: Subject| {

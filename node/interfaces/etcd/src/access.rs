@@ -1,8 +1,8 @@
 //! Who calls, and what they may do.
 //!
-//! The rights are those of the HTTP API: a role for the keys that a call reads or writes, or for
-//! the whole cluster. A client shows an API key in the metadata `token`, as etcd's clients do after
-//! `Authenticate`, or as `authorization: Bearer KEY`. Without one, its certificate counts.
+//! The permissions are those of the HTTP API: a role for the keys that a call reads or writes, or
+//! for the whole cluster. A client shows an API key in the metadata `token`, as etcd's clients do
+//! after `Authenticate`, or as `authorization: Bearer KEY`. Without one, its certificate counts.
 
 use crate::status::{Code, INVALID_AUTH_TOKEN, PERMISSION_DENIED, Status, USER_EMPTY};
 use crate::{Call, Node};
@@ -10,7 +10,7 @@ use access::AuthMode;
 use base::types::Consistency;
 use bytes::Bytes;
 use http::HeaderMap;
-use identity::rights::{Kind, Object, Right, Role, prefix_of_keys};
+use identity::permissions::{Kind, Object, Permission, Role, prefix_of_keys};
 use identity::{Grants, Needed, admin_key, api_key};
 use kv::Access;
 use manager_api::Checked;
@@ -158,8 +158,8 @@ impl Call {
         Ok(())
     }
 
-    /// Withholds the result of a read if the rights have changed since they were checked: the read
-    /// may have waited for newer data. Clients repeat it.
+    /// Withholds the result of a read if the permissions have changed since they were checked: the
+    /// read may have waited for newer data. Clients repeat it.
     pub(crate) fn confirm_read(&self) -> Result<(), Status> {
         let confirmed = self.checked.confirm(&self.node.handle);
         confirmed.map_err(|error| Status::new(Code::Unavailable, format!("etcdserver: {error}")))
@@ -204,7 +204,7 @@ impl Call {
     /// Refuses a caller that may not add or remove members: that gives as much as a join token.
     pub(crate) fn check_member_admin(&self) -> Result<(), Status> {
         self.check_admin()?;
-        self.check(&Needed::Right(Right::Tokens, b""))
+        self.check(&Needed::Permission(Permission::Tokens, b""))
     }
 
     fn check(&self, needed: &Needed<'_>) -> Result<(), Status> {

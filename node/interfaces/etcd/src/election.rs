@@ -2,7 +2,7 @@
 //!
 //! Each contender has the key `NAME/LEASE`, and the oldest of these keys wins. etcd's client
 //! libraries use the same keys, so they exclude the callers of these services, too. Everything here
-//! goes through the service `KV`, which checks the rights.
+//! goes through the service `KV`, which checks the permissions.
 
 use crate::encoding::Answer;
 use crate::messages::*;
@@ -191,7 +191,8 @@ pub(crate) async fn observe(
     }
 }
 
-/// Reads with the rights that the caller has after the read: these calls live longer than keys.
+/// Reads with the permissions that the caller has after the read: these calls live longer than
+/// keys.
 async fn read(call: &mut Call, query: RangeRequest) -> Result<RangeResponse, Status> {
     let found = kv::range(call, query.clone()).await?;
     call.check_again()?;

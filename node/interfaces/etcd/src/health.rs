@@ -1,5 +1,5 @@
 //! Probes and metrics: `/health`, `/readyz`, `/livez`, `/metrics`, and gRPC's service `Health`.
-//! Only the metrics need rights.
+//! Only the metrics need permissions.
 
 use crate::Node;
 use crate::access::Credential;
@@ -9,7 +9,7 @@ use crate::status::{Code, PERMISSION_DENIED, STOPPED, Status};
 use base::types::Consistency;
 use bytes::Bytes;
 use identity::Needed;
-use identity::rights::{Object, Role};
+use identity::permissions::{Object, Role};
 use manager_api::Condition;
 use rt::budget::Purpose;
 use rt::serve::Connection;

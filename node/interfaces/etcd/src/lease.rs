@@ -1,7 +1,7 @@
 //! The service `Lease`.
 //!
 //! As in etcd, a lease has no owner. Whoever may write some key may grant and renew leases. To
-//! revoke one, or to see its keys, takes the right for each of them.
+//! revoke one, or to see its keys, takes the permission for each of them.
 
 use crate::Call;
 use crate::encoding::{Answer, Requests};
@@ -16,7 +16,7 @@ use crate::status::{
 use base::types::LeaseId;
 use futures::FutureExt;
 use futures::future::join_all;
-use identity::rights::Role;
+use identity::permissions::Role;
 use kv::Access;
 use kv::command::{LeaseGrant, LeaseKeepAlive, LeaseRevoke};
 use state::command::{Done, Op};
@@ -115,7 +115,7 @@ pub(crate) async fn keep_alive(
                 None => has_ended = true,
             }
         }
-        call.node.handle.confirm_rights(call.timeout).await?;
+        call.node.handle.confirm_permissions(call.timeout).await?;
         call.check_again()?;
         call.check_some_key(Role::Operate)?;
         let renewals: Vec<_> = waiting.iter().map(|lease| renew(call, lease.id)).collect();

@@ -225,7 +225,7 @@ mod tests {
             };
             let request = namespace(1).request(request);
             assert!(
-                identity::rights::prefix_of_keys(&request.key, &request.range_end)
+                identity::permissions::prefix_of_keys(&request.key, &request.range_end)
                     .starts_with(b"p/")
             );
             assert_eq!([request.key, request.range_end], expected.map(Bytes::from));

@@ -229,7 +229,7 @@ async fn dispatch(
         "Watch/Watch" => Box::pin(watch::watch(call, requests, answer)).await,
         "Lease/LeaseKeepAlive" => {
             // Without a leader, the call fails before its answer begins.
-            call.node.handle.confirm_rights(call.timeout).await?;
+            call.node.handle.confirm_permissions(call.timeout).await?;
             Box::pin(lease::keep_alive(&mut call, requests, answer)).await
         }
         "Maintenance/Snapshot" => {
@@ -288,14 +288,14 @@ async fn current_grants(
 ) -> Result<Grants, Status> {
     node.handle.wait_until_loaded(metadata.timeout).await?;
     if !READS.contains(&metadata.method.as_str()) {
-        node.handle.confirm_rights(metadata.timeout).await?;
+        node.handle.confirm_permissions(metadata.timeout).await?;
     }
     node.catch_up_for(client, &metadata.credential).await?;
     node.grants(client, &metadata.credential)
 }
 
-/// The only request of a call. The rights that count are those after it has arrived: the client
-/// decides how long that takes.
+/// The only request of a call. The permissions that count are those after it has arrived: the
+/// client decides how long that takes.
 async fn receive(
     call: &mut Call,
     method: &str,
@@ -303,7 +303,7 @@ async fn receive(
 ) -> Result<Received, Status> {
     let request = requests.single().await?;
     if !READS.contains(&method) {
-        call.node.handle.confirm_rights(call.timeout).await?;
+        call.node.handle.confirm_permissions(call.timeout).await?;
     }
     call.check_again()?;
     Ok(request)

@@ -395,8 +395,8 @@ impl Watches {
     async fn read(&mut self, query: HistoryQuery) -> Result<Option<Option<Batch>>, Status> {
         let Call { node, memory, .. } = &self.call;
         let read = node.handle.history_within(memory, query).await;
-        // After the read: rights may have ended since the last event, and the state that was read
-        // includes that.
+        // After the read: permissions may have ended since the last event, and the state that was
+        // read includes that.
         self.call.check_again()?;
         match read {
             Ok(batch) => Ok(Some(Some(Batch::new(batch)))),

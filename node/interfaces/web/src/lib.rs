@@ -1,8 +1,8 @@
 //! The web page that managers serve: its files and their headers.
 //!
 //! The page is plain HTML, CSS and JavaScript without a build step. It has no data of its own:
-//! everything that it shows or does goes through the HTTP API, with the rights of its user. So its
-//! files are public. `assets/app.js` is the best place to begin reading.
+//! everything that it shows or does goes through the HTTP API, with the permissions of its user. So
+//! its files are public. `assets/app.js` is the best place to begin reading.
 //!
 //! This crate does not serve requests; `api` does.
 

@@ -5,7 +5,7 @@ use crate::params::{self, ParamInfo};
 use base::error::{Code, Error};
 use bytes::Bytes;
 use http::Method;
-use identity::rights::Kind;
+use identity::permissions::Kind;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -34,7 +34,7 @@ pub struct Route {
     /// The role is needed only for the objects of this kind in the request; `None`: for the
     /// cluster.
     pub kind: Option<Kind>,
-    pub extra_right: Option<ExtraRight>,
+    pub extra_permission: Option<ExtraPermission>,
     /// Parameters besides those of the class.
     pub own_params: &'static [ParamInfo],
     /// Errors besides those of the class.
@@ -192,7 +192,7 @@ pub enum Role {
 
 /// What an operation needs besides its role. Checked in `api/src/access`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ExtraRight {
+pub enum ExtraPermission {
     /// The permissions for what the tasks of the specification in the body use, such as
     /// `host-commands`.
     Spec,
@@ -214,7 +214,7 @@ pub enum ExtraRight {
     /// `tokens`: the operation lets others in, or keeps them out.
     Tokens,
     /// Admin permissions: the operation can grant them to anyone.
-    AllRights,
+    AllPermissions,
     /// `replicate`. It is sufficient without the role.
     Replicate,
 }

@@ -16,7 +16,7 @@
 //!
 //! `Read(Service)` means that the role is needed only for the services in the request: those that a
 //! parameter names (`SERVICE`, `NAME_PREFIX`, ...), or the field `name` of the body. Without a kind
-//! it is needed for the whole cluster. `Admin + Tokens` also needs an [`ExtraRight`].
+//! it is needed for the whole cluster. `Admin + Tokens` also needs an [`ExtraPermission`].
 
 use crate::access::*;
 use crate::backup::*;
@@ -39,8 +39,8 @@ use crate::logs::LogsAnswer;
 use crate::machines::{SyncAnswer, SyncRequest};
 use crate::nodes::{LabelsRequest, NodeAnswer, NodesAnswer, WorkerTasksAnswer};
 use crate::operation::{
-    Class, Created, Events, ExtraRight, Json, JsonOrBytes, Metrics, Operation, Optional, Pprof,
-    Raw, Request, Response, Role, Route, Stored,
+    Class, Created, Events, ExtraPermission, Json, JsonOrBytes, Metrics, Operation, Optional,
+    Pprof, Raw, Request, Response, Role, Route, Stored,
 };
 use crate::params::*;
 use crate::quotas::{QuotaRequest, QuotasAnswer};
@@ -63,7 +63,7 @@ use crate::webhooks::{WebhookRequest, WebhookTested, WebhooksAnswer};
 use crate::what_if::{RisksAnswer, WhatIfAnswer, WhatIfRequest};
 use base::error::Code;
 use http::Method;
-use identity::rights::Kind;
+use identity::permissions::Kind;
 use service::Spec;
 use worker_protocol::report::WorkerReports;
 use worker_protocol::{AssignmentsAnswer, EndpointsAnswer, HeartbeatCall, RegisterCall, Reply};

@@ -91,13 +91,13 @@ pub struct Options {
     pub retry: Retry,
     /// Whether writes use sessions, so that they can be retried when their outcome is unknown.
     pub sessions: bool,
-    /// Sent with each request, for clusters that require rights.
+    /// Sent with each request, for clusters that require permissions.
     pub api_key: Option<TokenText>,
     /// The cluster's certificate authority. With it, all connections use TLS, and managers must
     /// prove that they belong to the cluster.
     pub authority: Option<Fingerprint>,
     /// A client certificate, instead of an API key. With it, all connections use TLS, and its
-    /// authorities replace `authority`.
+    /// CAs replace `authority`.
     pub certificate: Option<Credentials>,
     /// Whether the client switches to the leader when it learns of it, and queries for it. Off for
     /// a client that must use only its own endpoints.
@@ -675,7 +675,7 @@ impl Client {
         let (options, tls) = (&self.0.options, &self.0.tls);
         let expected = match (&options.certificate, options.authority) {
             (None, None) => return Connection::open(net, tasks, endpoint).await,
-            (None, Some(authority)) => Expected::Authority(authority),
+            (None, Some(authority)) => Expected::Ca(authority),
             (Some(_), _) => Expected::AnyManager,
         };
         if let Some(certificate) = &options.certificate

@@ -88,13 +88,13 @@ pub struct Container {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub templates: bool,
     /// Capabilities to add, such as `NET_ADMIN`. Those that a container does not have by default
-    /// need the right `host-commands`.
+    /// need the permission `host-commands`.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub cap_add: BTreeSet<String>,
     /// Capabilities to drop, or `ALL`. `cap_add` overrides it.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub cap_drop: BTreeSet<String>,
-    /// Switches the seccomp filter off. Needs the right `host-commands`.
+    /// Switches the seccomp filter off. Needs the permission `host-commands`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unconfined: bool,
     /// Limits of each process: `core`, `memlock`, `nofile`, `nproc` or `stack`.
@@ -141,16 +141,16 @@ pub struct Container {
     pub extra_hosts: Vec<ExtraHost>,
     #[serde(skip_serializing_if = "crate::is_default")]
     pub image_health: ImageHealth,
-    /// All capabilities and devices, and no filters. Needs the right `host-commands`.
+    /// All capabilities and devices, and no filters. Needs the permission `host-commands`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub privileged: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
     pub devices: Vec<Device>,
-    /// Uses the network of the worker's machine. Needs the right `host-commands`.
+    /// Uses the network of the worker's machine. Needs the permission `host-commands`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub host_network: bool,
-    /// Sees the processes of the worker's machine. Needs the right `host-commands`.
+    /// Sees the processes of the worker's machine. Needs the permission `host-commands`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub host_pid: bool,
 }
@@ -184,7 +184,7 @@ pub struct ExtraHost {
     pub address: String,
 }
 
-/// A device of the worker, or a directory of devices. Needs the right `host-commands`.
+/// A device of the worker, or a directory of devices. Needs the permission `host-commands`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Device {
@@ -698,14 +698,14 @@ mod tests {
     }
 
     #[test]
-    fn a_default_capability_can_be_added_again_without_a_right() {
+    fn a_default_capability_can_be_added_again_without_a_permission() {
         let least = spec("container = {cap_drop = ['ALL'], cap_add = ['CHOWN']}").container;
         assert_eq!(least.capabilities(), BTreeSet::from(["CHOWN"]));
         assert!(!least.controls_host());
     }
 
     #[test]
-    fn access_to_the_machine_needs_a_right() {
+    fn access_to_the_machine_needs_a_permission() {
         let device = "devices = [{source = '/dev/sda', target = '/dev/sda', permissions = 'r'}]";
         let slave =
             "binds = [{source = '/', target = '/a', read_only = true, follow_mounts = true}]";

@@ -62,7 +62,7 @@ pub struct Mount {
     pub worker_path: Option<String>,
 }
 
-/// A file or directory of the worker. Needs the right `host-paths`; for writing, `create` and
+/// A file or directory of the worker. Needs the permission `host-paths`; for writing, `create` and
 /// `follow_mounts` also `host-commands`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -17,7 +17,7 @@ const TEXT_BYTES_MAX: usize = 253;
 
 /// In place of a secret: the cluster orders the certificate.
 const ACME: &str = "acme";
-/// The port on which an authority checks that a host belongs to this cluster (RFC 8555, 8.3).
+/// The port on which a CA checks that a host belongs to this cluster (RFC 8555, 8.3).
 pub const CHALLENGE_PORT: u16 = 80;
 
 /// The secret in which the cluster keeps the certificate that it has ordered for `host`.

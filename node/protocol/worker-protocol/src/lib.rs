@@ -62,7 +62,7 @@ pub struct LastContact {
     /// Whether the silence is longer than two heartbeat intervals, or very unlikely for this
     /// worker.
     pub suspected: bool,
-    /// The authority whose certificate its last heartbeat came with: see
+    /// The CA whose certificate its last heartbeat came with: see
     /// [`HeartbeatCall::authority`].
     #[serde(default)]
     pub authority: u64,
@@ -129,8 +129,8 @@ pub struct HeartbeatCall {
     /// that the worker knew.
     #[serde(default)]
     pub reports: u64,
-    /// The authority of the certificate with which the worker has proven who it is, by the entry
-    /// that created the authority; zero without a certificate. Set by the manager that receives the
+    /// The CA of the certificate with which the worker has proven who it is, by the entry
+    /// that created the CA; zero without a certificate. Set by the manager that receives the
     /// heartbeat.
     #[serde(default)]
     pub authority: u64,
@@ -166,7 +166,7 @@ pub enum Reply {
         epoch: Epoch,
         /// HTTP addresses of all managers.
         managers: Vec<String>,
-        /// The requested certificate and the authorities of the cluster, in PEM. None if the
+        /// The requested certificate and the CAs of the cluster, in PEM. None if the
         /// manager cannot issue certificates yet.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         certificate: Option<String>,
@@ -361,7 +361,7 @@ pub struct AssignmentsAnswer {
     /// The auth mode of the cluster.
     #[serde(default)]
     pub auth: AuthMode,
-    /// The authorities whose certificates managers accept (`identity::TrustBundle::version`).
+    /// The CAs whose certificates managers accept (`identity::TrustBundle::version`).
     /// None if managers issue no certificates yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<String>,

@@ -27,7 +27,7 @@ pub struct Created {
     pub keys: u64,
     /// Number of secrets, and whether their values can be read.
     pub secrets: (usize, bool),
-    /// Whether requests need rights, as in the restored state.
+    /// Whether requests need permissions, as in the restored state.
     pub auth: AuthMode,
     /// API keys that are valid in the restored state, also if they were revoked later: ids and
     /// users.

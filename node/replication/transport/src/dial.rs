@@ -61,13 +61,10 @@ impl Error {
     }
 
     /// True if the peer may have lost its certificate with its disk: it has ended the TLS
-    /// handshake, or has the certificate of another authority.
+    /// handshake, or has the certificate of another CA.
     pub(super) fn may_be_lost_identity(&self) -> bool {
         use tls::Error::{Failed, Rejected};
-        matches!(
-            self,
-            Error::Tls(Failed(_) | Rejected(Rejection::UnknownAuthority))
-        )
+        matches!(self, Error::Tls(Failed(_) | Rejected(Rejection::UnknownCa)))
     }
 
     /// True if no other address of the peer would help.
@@ -310,7 +307,7 @@ pub(super) async fn join(
     // The token is shown only to a manager of the cluster that it names.
     let token = join.token.parse::<JoinToken>().ok();
     let authority = token.and_then(|token| token.authority());
-    let to = authority.map_or(Expected::AnyManager, Expected::Authority);
+    let to = authority.map_or(Expected::AnyManager, Expected::Ca);
     let connected = clock.timeout(shared.knobs.connect_timeout, connect(shared, address, to));
     let connected = connected.await.map_err(Error::from).flatten();
     let mut connection = connected.map_err(|error| {

@@ -6,7 +6,7 @@
 //! required    with TLS                                   members with their certificate, probes
 //! ```
 //!
-//! A joining node has no certificate, but a token that names the cluster's authority. It verifies
+//! A joining node has no certificate, but a token that names the cluster's CA. It verifies
 //! the manager, sends the token, and gets its certificate with the answer ([`Issuer`]).
 
 use crate::wire::{Join, Reason, Reject};
@@ -23,7 +23,7 @@ use tokio::sync::watch;
 /// Issues certificates for nodes that join.
 pub trait Issuer: Send + Sync {
     /// Checks the token of a node that was admitted as `id`, and issues its certificate. Returns it
-    /// with the authorities of the cluster, in PEM.
+    /// with the CAs of the cluster, in PEM.
     fn issue(&self, join: Join, id: NodeId) -> BoxFuture<'static, Result<String, ClientError>>;
 }
 
@@ -69,12 +69,12 @@ impl Security {
 
     /// Whether this node can verify `to`.
     pub(super) fn can_verify(&self, to: Expected) -> bool {
-        matches!(to, Expected::Authority(_)) || self.tls.has_certificate()
+        matches!(to, Expected::Ca(_)) || self.tls.has_certificate()
     }
 
     /// Whether a connection to `to` may do without TLS. A join token is never sent without.
     pub(super) fn allows_plaintext(&self, to: Expected) -> bool {
-        !matches!(to, Expected::Authority(_)) && !self.is_required()
+        !matches!(to, Expected::Ca(_)) && !self.is_required()
     }
 
     pub(super) async fn accept(&self, stream: Stream) -> Result<AcceptedPeer, Error> {

@@ -65,7 +65,7 @@ impl kafka::access::Accounts for ClusterAccounts {
     }
 
     fn confirm(&self) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async { self.0.confirm_rights(None).await.map_err(unconfirmed) })
+        Box::pin(async { self.0.confirm_permissions(None).await.map_err(unconfirmed) })
     }
 }
 

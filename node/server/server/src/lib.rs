@@ -76,7 +76,7 @@ pub struct Running {
 impl Running {
     /// From now on, the node orders the certificates of routes while it leads. Call it at most
     /// once, and not for a copy of a cluster in a drill.
-    pub fn order_certificates(&self, authority: Arc<dyn manager::acme::Authority>) {
+    pub fn order_certificates(&self, authority: Arc<dyn manager::acme::CertificateAuthority>) {
         let (handle, rng) = (self.handle.clone(), self.rngs.stream("acme"));
         self.tasks.spawn(manager::acme::run(handle, authority, rng));
     }

@@ -198,7 +198,7 @@ async fn worker_joins_over_http_and_gets_a_task_within_a_second() {
     assert!(!running.ended().await.poisoned);
 }
 
-/// TLS needs nothing but `auth`: the leader creates the authority, and its own certificate.
+/// TLS needs nothing but `auth`: the leader creates the CA, and its own certificate.
 #[tokio::test]
 async fn clients_use_tls_as_soon_as_auth_is_not_off() {
     let (home, env) = (tempfile::tempdir().unwrap(), real::env("n1").unwrap());
@@ -214,21 +214,16 @@ async fn clients_use_tls_as_soon_as_auth_is_not_off() {
     let warn = access::Command::AuthModeSet { mode };
     handle.command(&warn, None).await.unwrap();
     let mut states = handle.subscribe_cluster();
-    let created = states.wait_for(|cluster| cluster.access.usable_authority().is_some());
+    let created = states.wait_for(|cluster| cluster.access.usable_ca().is_some());
     let cluster = env.clock.timeout(limit, created).await.unwrap().unwrap();
-    let authority = cluster
-        .access
-        .usable_authority()
-        .unwrap()
-        .root
-        .fingerprint();
+    let authority = cluster.access.usable_ca().unwrap().root.fingerprint();
     drop(cluster);
 
     let tls = Tls::new(env.clock.clone(), Arc::new(|_: &Peer| false));
     let connecting = async {
         loop {
             let stream = env.net.connect(&running.http_address).await.unwrap();
-            match tls.connect(stream, Expected::Authority(authority)).await {
+            match tls.connect(stream, Expected::Ca(authority)).await {
                 Ok((stream, _)) => return stream,
                 // The manager has no certificate yet.
                 Err(_) => env.clock.sleep(Duration::from_millis(20)).await,

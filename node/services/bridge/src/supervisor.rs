@@ -37,8 +37,8 @@ const CHECK_PAUSE: Duration = Duration::from_secs(1);
 /// Shortest time between two starts of a proxy.
 const START_PAUSE: Duration = Duration::from_millis(250);
 /// How long other parts of the worker wait for the proxy.
-const ASK_MAX: Duration = Duration::from_secs(5);
-const ASKS_LEN_MAX: usize = 64;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+const QUERY_QUEUE_LEN_MAX: usize = 64;
 
 /// Clones share everything.
 #[derive(Clone)]
@@ -62,14 +62,14 @@ struct Shared {
     changed: Notify,
     /// Cancelled when the sockets of an earlier proxy are in the state.
     adopted: CancellationToken,
-    asks: mpsc::Sender<Ask>,
+    queries: mpsc::Sender<Query>,
 }
 
 struct State {
     /// Names of the sockets that were last bound for a port that must not serve IPv6.
     ipv4_sockets: BTreeSet<String>,
     /// Taken by the loop.
-    asks: Option<mpsc::Receiver<Ask>>,
+    queries: Option<mpsc::Receiver<Query>>,
     tables: watch::Receiver<Arc<Table>>,
     setup: Setup,
     /// The ports for tunnels, bound or not.
@@ -85,7 +85,7 @@ struct State {
 }
 
 /// The loop answers when the proxy has what was wanted before.
-enum Ask {
+enum Query {
     Flush(oneshot::Sender<()>),
     Traffic(oneshot::Sender<WorkerTraffic>),
     Stop(oneshot::Sender<()>),
@@ -113,7 +113,7 @@ impl Supervisor {
         listen: &str,
         is_dual_stack: bool,
     ) -> io::Result<Self> {
-        let (asks, queue) = mpsc::channel(ASKS_LEN_MAX);
+        let (queries, queue) = mpsc::channel(QUERY_QUEUE_LEN_MAX);
         Ok(Supervisor(Arc::new(Shared {
             clock: env.clock.clone(),
             tasks: env.tasks(),
@@ -123,7 +123,7 @@ impl Supervisor {
             listen: listen.to_owned(),
             is_dual_stack,
             state: Mutex::new(State {
-                asks: Some(queue),
+                queries: Some(queue),
                 tables: watch::Sender::default().subscribe(),
                 setup: Setup::default(),
                 tunnel_ports: Vec::new(),
@@ -135,7 +135,7 @@ impl Supervisor {
             }),
             changed: Notify::new(),
             adopted: CancellationToken::new(),
-            asks,
+            queries,
         })))
     }
 
@@ -152,7 +152,7 @@ impl Supervisor {
         if !is_bound {
             return Err(format!("it publishes ports only on {host}"));
         }
-        if self.0.clock.now().since(lock(&self.0.state).last_round) > ASK_MAX {
+        if self.0.clock.now().since(lock(&self.0.state).last_round) > QUERY_TIMEOUT {
             return Err("its proxy does not respond".to_owned());
         }
         if lock(&self.0.state).failure.is_some() {
@@ -221,7 +221,7 @@ impl Supervisor {
 
     /// Waits until the proxy has all earlier changes, but not for one that hangs or fails.
     pub(crate) async fn flush(&self) {
-        self.ask(Ask::Flush).await;
+        self.query(Query::Flush).await;
     }
 
     fn change(&self, change: impl FnOnce(&mut Setup)) {
@@ -229,13 +229,13 @@ impl Supervisor {
         self.0.changed.notify_one();
     }
 
-    async fn ask<T>(&self, ask: fn(oneshot::Sender<T>) -> Ask) -> Option<T> {
+    async fn query<T>(&self, query: fn(oneshot::Sender<T>) -> Query) -> Option<T> {
         let (reply, answer) = oneshot::channel();
         let asking = async {
-            self.0.asks.send(ask(reply)).await.ok()?;
+            self.0.queries.send(query(reply)).await.ok()?;
             answer.await.ok()
         };
-        self.0.clock.timeout(ASK_MAX, asking).await.ok()?
+        self.0.clock.timeout(QUERY_TIMEOUT, asking).await.ok()?
     }
 }
 
@@ -243,7 +243,7 @@ impl ProxyHandle for Supervisor {
     fn run(&self, tables: watch::Receiver<Arc<Table>>) -> BoxFuture<'static, ()> {
         let mut state = lock(&self.0.state);
         state.tables = tables.clone();
-        let asks = state.asks.take().expect("`run` is called once");
+        let queries = state.queries.take().expect("`run` is called once");
         let supervision = Loop {
             shared: Arc::clone(&self.0),
             tables,
@@ -251,7 +251,7 @@ impl ProxyHandle for Supervisor {
             next_start: Instant::default(),
             has_file: true,
         };
-        self.0.tasks.spawn(supervision.run(asks));
+        self.0.tasks.spawn(supervision.run(queries));
         Box::pin(async {})
     }
 
@@ -285,7 +285,7 @@ impl ProxyHandle for Supervisor {
     fn traffic(&self) -> BoxFuture<'_, Result<WorkerTraffic, String>> {
         Box::pin(async {
             let silent = "the proxy does not respond: see the worker's log and /health";
-            let mut traffic = self.ask(Ask::Traffic).await.ok_or(silent)?;
+            let mut traffic = self.query(Query::Traffic).await.ok_or(silent)?;
             traffic.unbound = lock(&self.0.state).unbound.values().cloned().collect();
             Ok(traffic)
         })
@@ -302,7 +302,7 @@ impl ProxyHandle for Supervisor {
         Box::pin(async {
             // A proxy that does not respond ends when it misses its socket file.
             self.0.remove_socket_file().await;
-            self.ask(Ask::Stop).await;
+            self.query(Query::Stop).await;
         })
     }
 }
@@ -353,25 +353,25 @@ struct Loop {
 }
 
 impl Loop {
-    async fn run(mut self, mut asks: mpsc::Receiver<Ask>) {
+    async fn run(mut self, mut queries: mpsc::Receiver<Query>) {
         self.adopt().await;
         self.shared.adopted.cancel();
         let shared = Arc::clone(&self.shared);
-        let mut ask = None;
+        let mut query = None;
         loop {
-            if let Some(Ask::Stop(reply)) = ask {
+            if let Some(Query::Stop(reply)) = query {
                 self.stop_proxies().await;
                 reply.send(()).ok(); // The caller may have stopped waiting.
                 return;
             }
             let result = self.reconcile().await;
             self.record(result);
-            self.answer(ask.take()).await;
+            self.answer(query.take()).await;
             let ended = OptionFuture::from(self.proxy.as_mut().map(ProxyClient::ended));
             tokio::select! {
                 biased; // Each one leads to the same work, and a dead proxy must be known first.
                 Some(()) = ended => self.lost(&"it has exited"),
-                asked = asks.recv() => ask = asked,
+                received = queries.recv() => query = received,
                 Ok(()) = self.tables.changed() => {}
                 () = shared.changed.notified() => {}
                 () = shared.clock.sleep(CHECK_PAUSE) => {
@@ -609,18 +609,18 @@ impl Loop {
         }
     }
 
-    async fn answer(&mut self, ask: Option<Ask>) {
+    async fn answer(&mut self, query: Option<Query>) {
         // The caller may have stopped waiting.
-        match ask {
-            Some(Ask::Flush(reply)) => reply.send(()).unwrap_or(()),
-            Some(Ask::Traffic(reply)) => match &mut self.proxy {
+        match query {
+            Some(Query::Flush(reply)) => reply.send(()).unwrap_or(()),
+            Some(Query::Traffic(reply)) => match &mut self.proxy {
                 None => drop(reply.send(WorkerTraffic::default())),
                 Some(proxy) => match proxy.traffic().await {
                     Ok(traffic) => drop(reply.send(traffic)),
                     Err(error) => self.lost(&error),
                 },
             },
-            Some(Ask::Stop(_)) | None => {}
+            Some(Query::Stop(_)) | None => {}
         }
     }
 

@@ -29,22 +29,22 @@ const OPEN_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(crate) struct TunnelServer {
     context: Context,
-    places: Arc<Semaphore>,
-    /// With fewer free places, tunnels are not kept for reuse.
-    places_reserved: usize,
-    /// Who has places without having shown a certificate.
+    permits: Arc<Semaphore>,
+    /// With fewer free permits, tunnels are not kept for reuse.
+    permits_reserved: usize,
+    /// Who has permits without having shown a certificate.
     strangers: Addresses,
     resolver: Arc<Resolver>,
 }
 
 impl TunnelServer {
     pub(crate) fn new(context: Context, open_files: u64) -> Self {
-        let places = (open_files / 8).clamp(1, TUNNELS_MAX) as usize;
+        let permits = (open_files / 8).clamp(1, TUNNELS_MAX) as usize;
         TunnelServer {
             resolver: Arc::new(Resolver::new(&context.clock, &context.tasks)),
             context,
-            places: Arc::new(Semaphore::new(places)),
-            places_reserved: places / 2,
+            permits: Arc::new(Semaphore::new(permits)),
+            permits_reserved: permits / 2,
             strangers: Addresses::default(),
         }
     }
@@ -58,7 +58,7 @@ impl TunnelServer {
             };
             let from = SocketAddr::new(from.ip().to_canonical(), from.port());
             self.context.proxy.links.accepted(&from.to_string());
-            let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
+            let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
                 continue;
             };
             let (this, stop) = (self.clone(), stop.clone());
@@ -66,7 +66,7 @@ impl TunnelServer {
                 if let Err(error) = this.forward(stream, from, &stop).await {
                     tracing::debug!(%from, %error, "a tunnel has failed");
                 }
-                drop(place);
+                drop(permit);
             });
         }
     }
@@ -82,7 +82,7 @@ impl TunnelServer {
         let incoming = accepted.map_err(io::Error::other)??;
         if !incoming.request.is_udp {
             let closing = || async move {
-                if self.places.available_permits() >= self.places_reserved {
+                if self.permits.available_permits() >= self.permits_reserved {
                     stop.cancelled().await;
                 }
             };
@@ -110,7 +110,7 @@ impl TunnelServer {
         Ok(Box::new(container))
     }
 
-    /// The handshakes of one address get at most half of the places.
+    /// The handshakes of one address get at most half of the permits.
     async fn accept(&self, stream: TcpStream, from: SocketAddr) -> io::Result<Incoming> {
         // Masquerading gives it the address of a worker.
         if rt::real::container_mark::is_from_container(&stream) {
@@ -119,7 +119,7 @@ impl TunnelServer {
         let proxy = &self.context.proxy;
         let counted = self
             .strangers
-            .add(from.ip(), self.places.available_permits() + 1);
+            .add(from.ip(), self.permits.available_permits() + 1);
         let _counted = counted.ok_or_else(|| io::Error::other("too many handshakes"))?;
         gateway::set_options(&stream)?;
         let incoming = Incoming::accept(proxy, Box::new(stream), &from.to_string()).await?;

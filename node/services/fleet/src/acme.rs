@@ -12,10 +12,10 @@ pub struct Acme {
     pub hosts: PersistentMap<String, HostStatus>,
 }
 
-/// Times are milliseconds since the Unix epoch, by the clock of the authority.
+/// Times are milliseconds since the Unix epoch, by the clock of the CA.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostStatus {
-    /// URL of the authority that `attempts` and `retry_ms` are about.
+    /// URL of the CA that `attempts` and `retry_ms` are about.
     pub directory: String,
     /// When the stored certificate expires.
     pub expires_ms: Option<u64>,

@@ -377,7 +377,7 @@ impl Client {
         let path = http_headers::route_path(path).ok_or(BAD_PATH)?;
         let (service, route) = table.route(self.port, &host, &path).ok_or(NO_ROUTE)?;
         let class = route.class.unwrap_or_else(|| table.class_of(self.caller));
-        // A service gets no requests under a certificate that it has no right to.
+        // A service gets no requests under a certificate that it has no permission to.
         if route.secret().as_deref() != self.certificate.as_deref() {
             return Err(MISDIRECTED);
         }

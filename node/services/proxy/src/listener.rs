@@ -190,10 +190,10 @@ pub struct Proxy {
     /// The address on which published ports answer.
     host: String,
     pub(crate) limits: Limits,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// For connections of tasks. Clients outside must not cut tasks from their databases.
-    task_places: Arc<Semaphore>,
-    /// Who has the `places`, and who the `task_places`.
+    task_permits: Arc<Semaphore>,
+    /// Who has the `permits`, and who the `task_permits`.
     clients: Addresses,
     callers: Addresses,
     problems: Problems,
@@ -226,8 +226,8 @@ impl Proxy {
             tasks: tasks.clone(),
             table,
             host,
-            places: Arc::new(Semaphore::new(limits.connections_max)),
-            task_places: Arc::new(Semaphore::new(limits.connections_max / 2)),
+            permits: Arc::new(Semaphore::new(limits.connections_max)),
+            task_permits: Arc::new(Semaphore::new(limits.connections_max / 2)),
             clients: Addresses::default(),
             callers: Addresses::default(),
             limits,
@@ -281,8 +281,8 @@ impl Proxy {
         let more = most
             .min(CONNECTIONS_MAX)
             .saturating_sub(self.limits.connections_max);
-        self.places.add_permits(more);
-        self.task_places.add_permits(more / 2);
+        self.permits.add_permits(more);
+        self.task_permits.add_permits(more / 2);
     }
 
     /// Ports and routes that do not work, one sentence each.
@@ -332,18 +332,18 @@ impl Proxy {
     }
 
     /// Forwards a connection that was accepted elsewhere. It is closed if its caller has as many
-    /// connections as there are free places: so one caller gets at most half of them.
+    /// connections as there are free permits: so one caller gets at most half of them.
     pub fn adopt(&self, named: Named, caller: IpAddr, client: Stream) {
-        let free = self.task_places.available_permits();
-        let place = Arc::clone(&self.task_places).try_acquire_owned();
-        let Some((place, count)) = place.ok().zip(self.callers.add(caller, free)) else {
+        let free = self.task_permits.available_permits();
+        let permit = Arc::clone(&self.task_permits).try_acquire_owned();
+        let Some((permit, count)) = permit.ok().zip(self.callers.add(caller, free)) else {
             return tracing::debug!(%caller, "a task has too many connections");
         };
         let this = self.clone();
         let service = self.table().caller(caller);
         self.tasks.spawn_unfinished(async move {
             this.forward_named(service, named, client).await;
-            drop((place, count));
+            drop((permit, count));
         });
     }
 
@@ -428,13 +428,13 @@ impl Proxy {
 
     async fn serve(self, address: Address, frontends: watch::Receiver<Frontend>) {
         let is_for_tasks = matches!(*frontends.borrow(), Frontend::Named(..));
-        let places = Arc::clone(if is_for_tasks {
-            &self.task_places
+        let permits = Arc::clone(if is_for_tasks {
+            &self.task_permits
         } else {
-            &self.places
+            &self.permits
         });
         let mut listener =
-            LimitedListener::new(self.listen(&address).await, places, self.clock.clone());
+            LimitedListener::new(self.listen(&address).await, permits, self.clock.clone());
         loop {
             match listener.accept().await {
                 Ok(accepted) => {
@@ -475,7 +475,7 @@ impl Proxy {
         let is_shared = matches!(frontend, Frontend::Named(..))
             || balancer::is_trusted(&self.table(), &accepted.peer);
         let client = client_of(&accepted.peer).filter(|_| !is_shared);
-        let free = self.places.available_permits() + 1;
+        let free = self.permits.available_permits() + 1;
         let count = client.map(|client| self.clients.add(client, free));
         if let Some(None) = count {
             let why = "a client has reached its connection limit on this worker: closing further \

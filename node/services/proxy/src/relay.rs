@@ -201,7 +201,7 @@ pub struct RelayServer {
     tasks: TaskGroup,
     tables: watch::Receiver<Arc<Table>>,
     is_allowed: IpFilter,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl RelayServer {
@@ -218,13 +218,13 @@ impl RelayServer {
             tasks: tasks.clone(),
             tables,
             is_allowed,
-            places: Arc::new(Semaphore::new(RELAYED_MAX)),
+            permits: Arc::new(Semaphore::new(RELAYED_MAX)),
         }
     }
 
     /// The number of connections that pass through this worker.
     pub fn relayed(&self) -> usize {
-        RELAYED_MAX - self.places.available_permits()
+        RELAYED_MAX - self.permits.available_permits()
     }
 
     /// Takes over a connection from `host:port` that begins with [`PREFACE`]. It must have shown
@@ -233,7 +233,7 @@ impl RelayServer {
         if !self.tables.borrow().peers.contains_key(&caller) {
             return tracing::debug!(%caller, "an unknown worker requested a relay");
         }
-        let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
             return tracing::debug!(%caller, "too many connections are relayed");
         };
         let stream = self.links.watch_caller(stream, from, Some(caller));
@@ -242,7 +242,7 @@ impl RelayServer {
             if let Err(error) = this.forward(stream).await {
                 tracing::debug!(%caller, %error, "a relayed connection has failed");
             }
-            drop(place);
+            drop(permit);
         });
     }
 

@@ -50,7 +50,7 @@ pub const FALLBACKS: &str = "fallback-managers.json";
 const ENDPOINTS: &str = "endpoints.json";
 /// The counts of error budgets, as JSON.
 const BUDGETS: &str = "budgets.json";
-/// Hashes of join tokens whose authority was replaced: a JSON array, the oldest first.
+/// Hashes of join tokens whose CA was replaced: a JSON array, the oldest first.
 const OLD_TOKENS: &str = "old-tokens.json";
 /// Maximum length of that list.
 const OLD_TOKENS_MAX: usize = 32;
@@ -261,8 +261,8 @@ impl Disk {
         self.replace(ENDPOINTS, json).await
     }
 
-    /// Hashes of join tokens whose authority was replaced. A damaged list is an error, because the
-    /// worker would trust those authorities again.
+    /// Hashes of join tokens whose CA was replaced. A damaged list is an error, because the
+    /// worker would trust those CAs again.
     pub(crate) async fn old_tokens(&self) -> Result<Vec<String>, Error> {
         let path = self.dir.join(OLD_TOKENS);
         self.io_thread.run(move || old_tokens(&path)).await?

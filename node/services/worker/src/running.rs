@@ -52,9 +52,9 @@ use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
 /// Requests that may wait for the loop; more are rejected.
-const ASKS_LEN_MAX: usize = 64;
+const REQUEST_QUEUE_LEN_MAX: usize = 64;
 /// Pause between two checks whether stopped tasks have ended.
-const END_LOOK: Duration = Duration::from_millis(50);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Pause between two requests whether the tasks have moved.
 const HANDOVER_POLL: Duration = Duration::from_millis(200);
 /// Time for managers to acknowledge that the tasks have stopped.
@@ -239,7 +239,7 @@ fn begin(
     let (stop, gone) = (CancellationToken::new(), CancellationToken::new());
     let (results, result_queue) = mpsc::channel(knobs.worker_queue_len_max);
     let (events, event_queue) = mpsc::channel(knobs.worker_queue_len_max);
-    let (asks, ask_queue) = mpsc::channel(ASKS_LEN_MAX);
+    let (requests, request_queue) = mpsc::channel(REQUEST_QUEUE_LEN_MAX);
     let outbox = Arc::new(Outbox::default());
     let mounts = Mounts::start(
         env,
@@ -250,7 +250,7 @@ fn begin(
         opening.security.tunnel_auth(),
     );
     machine.storage_error = mounts.missing_prerequisite();
-    let view = WorkerHandle(asks);
+    let view = WorkerHandle(requests);
     let (catalog, known) = watch::channel(opening.catalog);
     let (serving, healthy) = watch::channel(traffic::Local::default());
     let (tables, followed) = watch::channel(Arc::default());
@@ -386,7 +386,7 @@ fn begin(
     let inputs = Inputs {
         results: result_queue,
         events: event_queue,
-        requests: ask_queue,
+        requests: request_queue,
         mounts: mounts.changes(),
     };
     let client = ManagerClient {
@@ -569,7 +569,7 @@ impl RunningWorker {
             |status: Status| status.connection.registered && status.reports_waiting > 0;
         let deadline = self.clock.now().plus(LAST_REPORTS_TIMEOUT);
         while self.clock.now() < deadline && self.status().await.is_some_and(is_sending) {
-            self.clock.sleep(END_LOOK).await;
+            self.clock.sleep(EXIT_POLL_INTERVAL).await;
         }
     }
 
@@ -578,7 +578,7 @@ impl RunningWorker {
     async fn wait_for_adoption(&self) {
         let adopting = async {
             while self.status().await.is_none() && !self.loop_ended.is_cancelled() {
-                self.clock.sleep(END_LOOK).await;
+                self.clock.sleep(EXIT_POLL_INTERVAL).await;
             }
         };
         if let Err(elapsed) = self.clock.timeout(self.stop_timeout, adopting).await {
@@ -599,7 +599,7 @@ impl RunningWorker {
             if until <= now {
                 return tracing::warn!(left, "killed tasks are still running");
             }
-            self.clock.sleep(END_LOOK).await;
+            self.clock.sleep(EXIT_POLL_INTERVAL).await;
         }
     }
 

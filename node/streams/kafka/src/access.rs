@@ -1,11 +1,11 @@
-//! Who a client is, and what it may do. The rights are those of the HTTP API.
+//! Who a client is, and what it may do. The permissions are those of the HTTP API.
 //!
 //! A connection keeps the credential of its login. It is checked again before each request and each
 //! answer. So a key that is revoked, expires or is rotated ends on open connections, too.
 
 use access::{AccessSettings, AuthMode};
 use identity::api_key::ApiKeyRefused;
-use identity::rights::{Kind, Object, Role};
+use identity::permissions::{Kind, Object, Role};
 use identity::scram::ScramHash;
 use identity::{ApiKey, Grant, Grants, Needed, admin_key};
 use rt::net::BoxFuture;
@@ -160,7 +160,7 @@ impl RefusalLog {
     }
 }
 
-/// The rights for one request.
+/// The permissions for one request.
 pub(crate) struct Caller {
     mode: AuthMode,
     /// Empty without a login.
@@ -173,7 +173,7 @@ pub(crate) const NO_LOGIN: &str =
     "the cluster requires authentication: log in with SASL and an API key, or a certificate";
 
 impl Caller {
-    /// The rights of a connection now. An error says why it must be closed.
+    /// The permissions of a connection now. An error says why it must be closed.
     pub(crate) fn new(
         accounts: &dyn Accounts,
         is_container: bool,
@@ -201,7 +201,7 @@ impl Caller {
         &self.user
     }
 
-    /// Whether missing rights lead to a refusal.
+    /// Whether missing permissions lead to a refusal.
     pub(crate) fn is_checked(&self) -> bool {
         self.mode == AuthMode::Required
     }
@@ -222,7 +222,7 @@ impl Caller {
             .map_err(|refusal| refusal.code)
     }
 
-    /// Whether a right lets the caller append records to a topic.
+    /// Whether a permission lets the caller append records to a topic.
     pub(crate) fn writes(&self, topic: &str) -> bool {
         self.grants.check(&Needed::Write(topic.as_bytes())).is_ok()
     }
@@ -260,7 +260,7 @@ impl Caller {
         let Err(error) = self.grants.check(needed) else {
             return Ok(());
         };
-        // Most answers of the protocol have no text that could name the right.
+        // Most answers of the protocol have no text that could name the permission.
         if self.log.is_due() {
             let (user, missing) = (&self.user, error.missing.to_string());
             let outcome = if self.is_checked() {

@@ -84,7 +84,7 @@ apis! {
     CONSUMER_GROUP_DESCRIBE = 69 "ConsumerGroupDescribe", 0..=1, flexible 0;
 }
 
-/// Requests that are answered without a confirmation that the caller's rights are current.
+/// Requests that are answered without a confirmation that the caller's permissions are current.
 /// `Metadata` gets one before it creates a topic.
 pub(crate) const READS: &[i16] = &[
     FETCH,

@@ -133,7 +133,7 @@ impl Context {
         Context { observe, ..self }
     }
 
-    /// The rights of a connection now. An error says why it must be closed.
+    /// The permissions of a connection now. An error says why it must be closed.
     pub(crate) fn caller(&self, session: &ConnectionState) -> Result<Caller, String> {
         if self.broker.is_removed() {
             return Err("this manager was removed from the cluster".to_owned());
@@ -146,7 +146,7 @@ impl Context {
         )
     }
 
-    /// The rights for a change. This node may have missed a revocation.
+    /// The permissions for a change. This node may have missed a revocation.
     pub(crate) async fn confirmed_caller(
         &self,
         session: &ConnectionState,
@@ -498,7 +498,7 @@ impl Connection {
         self.request_count -= answered.map_or(0, |first| first.request_count);
     }
 
-    /// Checks that the rights of the oldest request still hold.
+    /// Checks that the permissions of the oldest request still hold.
     fn check_first(&self) -> Result<(), String> {
         let Some(first) = self.pending.front() else {
             return Ok(());

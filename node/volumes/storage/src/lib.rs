@@ -176,16 +176,18 @@ async fn accept<F>(
 ) where
     F: Future<Output = ()> + Send + 'static,
 {
-    let places = Arc::new(Semaphore::new(LOCAL_CONNECTIONS_MAX));
-    let mut listener = LimitedListener::new(listener, places, context.env.clock.clone());
+    let permits = Arc::new(Semaphore::new(LOCAL_CONNECTIONS_MAX));
+    let mut listener = LimitedListener::new(listener, permits, context.env.clock.clone());
     loop {
         match listener.accept().await {
             Ok(accepted) => {
-                let (served, place) =
-                    (serve(Arc::clone(&context), accepted.stream), accepted.place);
+                let (served, permit) = (
+                    serve(Arc::clone(&context), accepted.stream),
+                    accepted.permit,
+                );
                 context.tasks.spawn(async move {
                     served.await;
-                    drop(place);
+                    drop(permit);
                 });
             }
             Err(error) => tracing::debug!(%error, "cannot accept a local connection"),

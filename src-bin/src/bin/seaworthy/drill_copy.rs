@@ -14,7 +14,7 @@ use std::path::Path;
 use tempfile::TempDir;
 
 /// Nothing listens there. A restored manager admits peers without certificates until it has its
-/// own, so any local user could call it with all rights.
+/// own, so any local user could call it with all permissions.
 const PEER_ADDRESS: &str = "127.0.0.1:1";
 /// In the directory of the fetched backup. It is empty until the drill has locked it.
 const LOCK_FILE: &str = "seaworthy-drill.lock";

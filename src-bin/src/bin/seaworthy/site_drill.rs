@@ -174,7 +174,7 @@ async fn variables(
     let mut rng = env.rngs.stream(&format!("drill key {now:?}"));
     let user = "drill".parse().expect("this name is valid");
     let created = ApiKey::create(user, all.clone(), &all, None, env.clock.wall_ms(), &mut rng);
-    let (text, key) = created.expect("all rights include all rights");
+    let (text, key) = created.expect("an admin may grant every permission");
     let command = access::Command::ApiKeyCreate { key };
     let stored = node.handle.command(&command, Some(WRITE_TIMEOUT)).await;
     stored.map_err(|error| format!("cannot create its API key: {error}"))?;

@@ -205,12 +205,7 @@ impl Host {
                 return Some(stream);
             };
             let tls = Tls::new(self.env.clock.clone(), Arc::new(|_: &identity::Peer| false));
-            Some(
-                tls.connect(stream, Expected::Authority(authority))
-                    .await
-                    .ok()?
-                    .0,
-            )
+            Some(tls.connect(stream, Expected::Ca(authority)).await.ok()?.0)
         };
         self.env
             .clock

@@ -69,7 +69,7 @@ fn check_admission(
 }
 
 impl PendingCertificate {
-    /// Makes a private key and the request for its certificate; none if `token` names no authority.
+    /// Makes a private key and the request for its certificate; none if `token` names no CA.
     pub(crate) fn new(shared: &Shared, token: &str) -> Option<Self> {
         token.parse::<JoinToken>().ok()?.authority()?;
         let key = PrivateKey::generate(&mut shared.host.env.rngs.stream("certificate"));

@@ -7,24 +7,24 @@ use base::sync::lock;
 use base::types::{Consistency, LeaseId};
 use identity::admin_key::{self, AdminKeyRefused};
 use identity::api_key::id_of;
-use identity::rights::{Kind, Object, Role};
+use identity::permissions::{Kind, Object, Role};
 use identity::{ApiKey, Grants, Needed, Rejection, Subject};
 use state::ClusterState;
 use std::sync::Arc;
 use std::time::Duration;
 use tls::clients::ClientCertificate;
 
-/// How long a leader's confirmation that the rights are current lasts.
-const RIGHTS_AGE_MAX: Duration = Duration::from_secs(1);
+/// How long a leader's confirmation that the permissions are current lasts.
+const PERMISSIONS_AGE_MAX: Duration = Duration::from_secs(1);
 
 impl Handle {
-    /// Waits until a leader has confirmed, within the last second, that the applied rights are
+    /// Waits until a leader has confirmed, within the last second, that the applied permissions are
     /// current. Necessary before a change: a manager that was stopped or paused while a key was
     /// revoked must not accept it.
-    pub async fn confirm_rights(&self, timeout: Option<Duration>) -> Result<(), Error> {
+    pub async fn confirm_permissions(&self, timeout: Option<Duration>) -> Result<(), Error> {
         let now = self.clock().now();
-        let confirmed_at = || lock(&self.rights_confirmed_at);
-        if confirmed_at().is_some_and(|at| now.since(at) < RIGHTS_AGE_MAX) {
+        let confirmed_at = || lock(&self.permissions_confirmed_at);
+        if confirmed_at().is_some_and(|at| now.since(at) < PERMISSIONS_AGE_MAX) {
             return Ok(());
         }
         let reading = self.read_cluster(Consistency::Linearizable, timeout);
@@ -55,7 +55,7 @@ impl Handle {
         Some(key.user.to_string())
     }
 
-    /// The API key whose rights a client certificate has; none if it is not accepted.
+    /// The API key whose permissions a client certificate has; none if it is not accepted.
     pub fn key_of_certificate(&self, certificate: &ClientCertificate) -> Option<ApiKey> {
         if matches!(certificate, ClientCertificate::Cluster(peer) if self.is_revoked(peer)) {
             return None;
@@ -83,7 +83,7 @@ impl Handle {
 
     /// The manager that signed an admin key.
     pub fn check_admin_key(&self, text: &str) -> Result<Subject, AdminKeyRefused> {
-        let trust = self.trust().ok_or(Rejection::UnknownAuthority)?;
+        let trust = self.trust().ok_or(Rejection::UnknownCa)?;
         // Made without the cluster, by the clock of a manager's host.
         let peer = admin_key::check(text, &trust, self.clock().wall_ms())?;
         if self.is_revoked(&peer) {
@@ -93,7 +93,7 @@ impl Handle {
     }
 }
 
-/// The state with which the rights of a request were checked.
+/// The state with which the permissions of a request were checked.
 pub struct Checked(Arc<ClusterState>);
 
 impl Checked {
@@ -101,7 +101,8 @@ impl Checked {
         Checked(handle.cluster())
     }
 
-    /// Refuses the result of a read if the rights have changed since: it may contain newer data.
+    /// Refuses the result of a read if the permissions have changed since: it may contain newer
+    /// data.
     pub fn confirm(&self, handle: &Handle) -> Result<(), Error> {
         let cluster = handle.cluster();
         let is_same = cluster.access.settings.mode == self.0.access.settings.mode

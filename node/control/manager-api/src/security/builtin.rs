@@ -4,7 +4,7 @@ use crate::Handle;
 use access::AuthMode;
 use base::types::{Consistency, ServiceId, TaskId, WorkerId};
 use fleet::Fleet;
-use identity::rights::{Kind, Role};
+use identity::permissions::{Kind, Role};
 use identity::{Grant, Peer, Subject};
 use rt::Stream;
 use service::Spec;
@@ -29,7 +29,7 @@ impl Handle {
             return Err("a container tried to impersonate a proxy".to_owned());
         }
         // A manager without a quorum stays silent, so the proxy chooses another one.
-        self.confirm_rights(None)
+        self.confirm_permissions(None)
             .await
             .map_err(|error| error.message)?;
         let mut tenant = None;

@@ -1,22 +1,24 @@
 //! The certificates of a manager. One task on every manager; it sleeps while auth is off and the
-//! cluster has no authority.
+//! cluster has no CA.
 //!
-//! The leader creates the authority, encrypted with the data key. Every manager that has the data
-//! key can use the authority, so it issues its own certificates and asks nobody. The newest one is
+//! The leader creates the CA, encrypted with the data key. Every manager that has the data
+//! key can use the CA, so it issues its own certificates and asks nobody. The newest one is
 //! in the data directory, with its private key: a manager uses it again after a restart, and
 //! operators make admin keys with it ([`identity::admin_key`]).
 
 use crate::security::rotation::managers_without_certificate;
 use crate::security::vault::Vault;
 use crate::{Condition, Handle, Status};
-use access::{AuthMode, Command, StoredAuthority};
+use access::{AuthMode, Command, StoredCa};
 use base::error::{Code, Error};
 use base::types::{ClusterId, Role};
 use identity::api_key::SecretId;
 use identity::credentials::answer_pem;
 use identity::request::Host;
 use identity::signed_token::{self, Claims};
-use identity::{Authority, AuthorityRecord, Credentials, Identity, Peer, SigningRequest, Subject};
+use identity::{
+    CaRecord, CertificateAuthority, Credentials, Identity, Peer, SigningRequest, Subject,
+};
 use rt::Clock;
 use state::ClusterState;
 use std::sync::Arc;
@@ -32,7 +34,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// without one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Interval while a replaced authority is still accepted.
+/// Interval while a replaced CA is still accepted.
 const ROTATION_INTERVAL: Duration = Duration::from_secs(5);
 
 struct CertificateKeeper {
@@ -83,7 +85,7 @@ impl Issuer {
     }
 
     /// Issues a certificate for a node that the cluster has just admitted, or that renews its own.
-    /// The caller has checked who asks. Returns it with the authorities of the cluster, in PEM.
+    /// The caller has checked who asks. Returns it with the CAs of the cluster, in PEM.
     pub async fn issue(&self, subject: Subject, request: &[u8]) -> Result<String, Error> {
         self.issue_until(subject, request, 0).await
     }
@@ -100,7 +102,7 @@ impl Issuer {
 
     /// Signs a token. The caller has checked who asks.
     pub async fn sign_token(&self, claims: &Claims) -> Result<Zeroizing<String>, Error> {
-        let (authority, _) = self.open_authority().await?;
+        let (authority, _) = self.open_ca().await?;
         Ok(signed_token::sign(&authority, claims))
     }
 
@@ -113,7 +115,7 @@ impl Issuer {
     ) -> Result<String, Error> {
         let request = SigningRequest::verify(request)
             .map_err(|error| Error::new(Code::InvalidArgument, error.to_string()))?;
-        let (authority, record) = self.open_authority().await?;
+        let (authority, record) = self.open_ca().await?;
         let cluster = self.status.borrow().cluster_id;
         let identity = Identity { cluster, subject };
         let now_ms = self.clock.wall_ms();
@@ -123,7 +125,7 @@ impl Issuer {
         Ok(answer_pem(&certificate, &record.trust(cluster)))
     }
 
-    /// TLS for this manager under the id of another cluster with the same authority. Workers accept
+    /// TLS for this manager under the id of another cluster with the same CA. Workers accept
     /// only managers of their own cluster, and a restored cluster must ask them for their tasks
     /// before it adopts them. The certificate stays in memory.
     pub async fn tls_for_cluster(&self, cluster: ClusterId) -> Result<Tls, Error> {
@@ -138,7 +140,7 @@ impl Issuer {
 
     /// A new certificate for this manager as a member of `cluster`, with a whole lifetime.
     pub async fn own_credentials(&self, cluster: ClusterId) -> Result<Credentials, Error> {
-        let (authority, record) = self.open_authority().await?;
+        let (authority, record) = self.open_ca().await?;
         let subject = Subject::Manager(self.status.borrow().id);
         let identity = Identity { cluster, subject };
         let (trust, now_ms) = (record.trust(cluster), self.clock.wall_ms());
@@ -148,7 +150,7 @@ impl Issuer {
             .map_err(|error| Error::new(Code::Internal, error.to_string()))
     }
 
-    async fn open_authority(&self) -> Result<(Authority, AuthorityRecord), Error> {
+    async fn open_ca(&self) -> Result<(CertificateAuthority, CaRecord), Error> {
         let not_ready = || {
             let message = "this manager cannot issue certificates yet";
             Error::new(Code::TooStale, message).hint("try again, or use another manager")
@@ -156,7 +158,7 @@ impl Issuer {
         let id = self.status.borrow().id;
         let pair = self.vault.pair().await?;
         let cluster = self.cluster();
-        let record = cluster.access.usable_authority().ok_or_else(not_ready)?;
+        let record = cluster.access.usable_ca().ok_or_else(not_ready)?;
         let key = self.vault.data_key(&pair, &cluster, id);
         let authority = key.and_then(|key| record.open(&key));
         Ok((authority.ok_or_else(not_ready)?, record.clone()))
@@ -221,7 +223,7 @@ impl CertificateKeeper {
         }
     }
 
-    /// Creates the authority if there is none, or renews this manager's certificate if it is time.
+    /// Creates the CA if there is none, or renews this manager's certificate if it is time.
     async fn update(&mut self, state: &ClusterState) -> Result<(), Error> {
         let status = self.handle.status();
         let own = status.member(status.id).map(|own| &own.member);
@@ -232,9 +234,9 @@ impl CertificateKeeper {
             self.require_auth(state, &status).await?;
             self.finish_rotation(state).await?;
         }
-        let Some(record) = state.access.usable_authority() else {
+        let Some(record) = state.access.usable_ca() else {
             return match status.role {
-                Role::Leader => self.create_authority().await,
+                Role::Leader => self.create_ca().await,
                 // This node may become the leader without a change of the fleet.
                 _ => Err(Error::new(Code::TooStale, "the cluster has no CA yet")),
             };
@@ -314,11 +316,11 @@ impl CertificateKeeper {
         self.handle.command(&command, None).await.map(drop)
     }
 
-    /// Ends the acceptance of a replaced authority when all nodes have new certificates.
+    /// Ends the acceptance of a replaced CA when all nodes have new certificates.
     async fn finish_rotation(&self, cluster: &ClusterState) -> Result<(), Error> {
         // Feature level 1 keeps no history, so clients and other sites need the new CA first. Only
         // the operator knows when they have it.
-        let record = cluster.access.usable_authority();
+        let record = cluster.access.usable_ca();
         if record.is_none_or(|record| record.history.is_empty()) {
             return Ok(());
         }
@@ -328,19 +330,19 @@ impl CertificateKeeper {
         Ok(())
     }
 
-    async fn create_authority(&self) -> Result<(), Error> {
+    async fn create_ca(&self) -> Result<(), Error> {
         let end = self.handle.deadline(None);
         let (data_key, key) = self.handle.data_key(&self.vault, end).await?;
-        let record = self.vault.create_authority(&key);
-        let authority = StoredAuthority { data_key, record };
+        let record = self.vault.create_ca(&key);
+        let authority = StoredCa { data_key, record };
         let command = Command::AuthorityCreate { authority };
         self.handle.command(&command, None).await.map(drop)
     }
 }
 
-/// Whether a replaced authority is still accepted.
+/// Whether a replaced CA is still accepted.
 pub(crate) fn is_rotating(cluster: &ClusterState) -> bool {
-    let record = cluster.access.usable_authority();
+    let record = cluster.access.usable_ca();
     record.is_some_and(|record| record.previous.is_some())
 }
 

@@ -1,7 +1,7 @@
 //! Replaces the data key of the secrets and the certificate authority, for example after the
 //! removal of a manager whose disk may be in the wrong hands. Nothing stops meanwhile.
 //!
-//! The new authority is accepted at once, and managers and workers get new certificates. The old
+//! The new CA is accepted at once, and managers and workers get new certificates. The old
 //! one is accepted until all of them have theirs, because a worker may be away. An operator can end
 //! this earlier. Secrets are encrypted again by the leader ([`crate::security::key_distribution`]).
 
@@ -31,7 +31,7 @@ impl Handle {
             return Err(error.hint("try again"));
         }
         let is_member = |id: NodeId| status.member(id).is_some();
-        let authority = cluster.access.usable_authority();
+        let authority = cluster.access.usable_ca();
         let rotation = vault.rotate(&cluster.access.keyring, &old, authority, is_member);
         let rotation = rotation.map_err(|refused| {
             let hint = "`seaworthy cluster auth` lists the nodes that still need a new certificate";
@@ -48,7 +48,7 @@ impl Handle {
         Ok(outcome)
     }
 
-    /// Names of the nodes that may still need the authority before the current one. Empty without a
+    /// Names of the nodes that may still need the CA before the current one. Empty without a
     /// rotation. A worker that is down may have missed it. Clients count as one more node until
     /// their certificates and tokens have expired.
     pub async fn nodes_before_rotation(
@@ -74,7 +74,7 @@ impl Handle {
         Ok(nodes)
     }
 
-    /// Names of the managers that still need the authority before the current one. Without it, the
+    /// Names of the managers that still need the CA before the current one. Without it, the
     /// other managers refuse them, and they cannot get a new certificate either.
     pub async fn managers_before_rotation(
         &self,
@@ -90,7 +90,7 @@ impl Handle {
         })
     }
 
-    /// Names of the managers and running workers that have no certificate of the current authority.
+    /// Names of the managers and running workers that have no certificate of the current CA.
     pub async fn nodes_without_certificate(
         &self,
         timeout: Option<Duration>,
@@ -113,7 +113,7 @@ impl Handle {
                     .workers
                     .values()
                     .filter(|worker| match proven.get(&worker.id) {
-                        // A heartbeat may be older than the authority.
+                        // A heartbeat may be older than the CA.
                         Some(authority) => *authority != current,
                         // A new leader has no contacts yet. That proves nothing.
                         None => worker.status != WorkerStatus::Down,

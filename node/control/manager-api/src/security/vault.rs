@@ -7,11 +7,11 @@ use base::error::{Code, Error};
 use base::sync::lock;
 use base::types::{NodeId, WorkerId};
 use fleet::secret::Version;
-use identity::authority::{RotationRefused, USER_LIFETIME};
+use identity::ca::{RotationRefused, USER_LIFETIME};
 use identity::certificate::Malformed;
 use identity::request::Host;
 use identity::{
-    Authority, AuthorityRecord, Certificate, Credentials, Identity, PrivateKey, SigningRequest,
+    CaRecord, Certificate, CertificateAuthority, Credentials, Identity, PrivateKey, SigningRequest,
     TrustBundle, credentials_file,
 };
 use rand_chacha::ChaCha8Rng;
@@ -192,13 +192,13 @@ impl Vault {
         }
     }
 
-    /// Creates a new data key for these managers, and an authority that replaces `authority`.
+    /// Creates a new data key for these managers, and a CA that replaces `authority`.
     /// `old` is the current data key.
     pub(crate) fn rotate(
         &self,
         keyring: &Keyring,
         old: &DataKey,
-        authority: Option<&AuthorityRecord>,
+        authority: Option<&CaRecord>,
         is_member: impl Fn(NodeId) -> bool,
     ) -> Result<KeyRotation, RotationRefused> {
         let new = self.generate_key();
@@ -223,7 +223,7 @@ impl Vault {
             id: keyring.id,
             sealed: new.seal(old.bytes(), about, &mut *rng),
         };
-        let rotate = |record: &AuthorityRecord| {
+        let rotate = |record: &CaRecord| {
             let next = PrivateKey::generate(&mut *rng);
             record.rotate(next, old, &new, &mut *rng)
         };
@@ -247,16 +247,16 @@ impl Vault {
     }
 
     /// Creates a certificate authority, encrypted with the data key.
-    pub(crate) fn create_authority(&self, key: &DataKey) -> AuthorityRecord {
+    pub(crate) fn create_ca(&self, key: &DataKey) -> CaRecord {
         let mut rng = self.rng();
-        let authority = Authority::new(PrivateKey::generate(&mut *rng));
+        let authority = CertificateAuthority::new(PrivateKey::generate(&mut *rng));
         authority.seal(key, &mut *rng)
     }
 
     /// Issues a certificate for this manager, with a new private key.
     pub(crate) fn issue_certificate(
         &self,
-        authority: &Authority,
+        authority: &CertificateAuthority,
         trust: TrustBundle,
         identity: &Identity,
         hosts: &[Host],
@@ -276,7 +276,7 @@ impl Vault {
     /// Issues a certificate for somebody else. The lifetime applies only to people.
     pub(crate) fn certify(
         &self,
-        authority: &Authority,
+        authority: &CertificateAuthority,
         request: &SigningRequest,
         identity: &Identity,
         user_lifetime: Duration,

@@ -8,7 +8,7 @@ use rt::budget::Reservation;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 
-pub(crate) fn places(queue: &mpsc::Sender<Request>) -> Arc<Semaphore> {
+pub(crate) fn permits(queue: &mpsc::Sender<Request>) -> Arc<Semaphore> {
     Arc::new(Semaphore::new(queue.max_capacity().div_ceil(2)))
 }
 
@@ -26,7 +26,7 @@ impl Handle {
     ) -> Result<WatchBatch, Error> {
         let waiting = self
             .clock
-            .timeout(self.timeout, self.history_places.acquire());
+            .timeout(self.timeout, self.history_permits.acquire());
         // The semaphore is never closed, so an error is a timeout.
         let Ok(Ok(_place)) = waiting.await else {
             return Err(overloaded());

@@ -6,7 +6,7 @@ use fleet::acme::HostStatus;
 /// five begin in an hour: Let's Encrypt allows that many to fail.
 const PAUSE_MS_MIN: u64 = 15_000;
 const PAUSE_MS_MAX: u64 = 3_600_000;
-/// The longest pause that an authority can ask for.
+/// The longest pause that a CA can ask for.
 pub(super) const RETRY_AFTER_MS_MAX: u64 = 7 * 86_400_000;
 
 /// What matters of a stored certificate.
@@ -14,7 +14,7 @@ pub(super) const RETRY_AFTER_MS_MAX: u64 = 7 * 86_400_000;
 pub(super) struct Held {
     pub(super) from_ms: u64,
     pub(super) until_ms: u64,
-    /// It was ordered from another authority, such as one for tests.
+    /// It was ordered from another CA, such as one for tests.
     pub(super) is_foreign: bool,
 }
 
@@ -26,7 +26,7 @@ impl Held {
     }
 }
 
-/// What the leader knows of the authority.
+/// What the leader knows of the CA.
 pub(super) struct Contact<'a> {
     pub(super) directory: &'a str,
     /// Its time; only a guess if there is an `error`.
@@ -66,7 +66,7 @@ pub(super) fn decide(
     } else if let Some(error) = contact.error {
         status.error = Some(error.to_owned());
     } else if wait_ms == 0 || wait_ms > 2 * RETRY_AFTER_MS_MAX {
-        // No pause is that long, unless the clock of the authority was wrong.
+        // No pause is that long, unless the clock of the CA was wrong.
         let pause_ms = PAUSE_MS_MIN.saturating_mul(4_u64.saturating_pow(status.attempts));
         status.retry_ms = contact.now_ms.saturating_add(pause_ms.min(PAUSE_MS_MAX));
         status.attempts = status.attempts.saturating_add(1);

@@ -5,7 +5,7 @@
 //!
 //! - Keys and certificates are secrets, and nothing else is needed to go on. So a restored cluster
 //!   and a standby site order nothing that they have.
-//! - Times are those of the authority. A leader with a wrong clock would otherwise miss a renewal,
+//! - Times are those of the CA. A leader with a wrong clock would otherwise miss a renewal,
 //!   or renew until it meets a rate limit.
 
 mod decision;
@@ -38,9 +38,9 @@ const DIRECTORY_LABEL: &str = "Directory: ";
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Time for workers to learn of a new route or account.
 const SETTLE: Duration = Duration::from_secs(2);
-/// Longest call to the authority.
+/// Longest call to the CA.
 const CALL_MAX: Duration = Duration::from_secs(120);
-/// How often the time of the authority is read, apart from orders.
+/// How often the time of the CA is read, apart from orders.
 const CONTACT_INTERVAL: Duration = Duration::from_secs(3_600);
 const CONTACT_PAUSE_MIN: Duration = Duration::from_secs(4);
 const CONTACT_PAUSE_MAX: Duration = Duration::from_secs(300);
@@ -49,7 +49,7 @@ const STORE_TRIES: u32 = 5;
 const ERROR_CHARS_MAX: usize = 600;
 
 /// A certificate authority that speaks ACME. The caller sets time limits.
-pub trait Authority: Send + Sync {
+pub trait CertificateAuthority: Send + Sync {
     /// The URL that identifies it.
     fn directory(&self) -> &str;
     /// Its time, milliseconds since the Unix epoch. No rate limit of orders counts this call.
@@ -71,7 +71,7 @@ pub type Pending<'a, T> = BoxFuture<'a, Result<T, Failure>>;
 pub struct Failure {
     /// What has happened and what to do, for the operator.
     pub message: String,
-    /// The pause that the authority has asked for.
+    /// The pause that the CA has asked for.
     pub retry_after: Duration,
 }
 
@@ -93,7 +93,7 @@ impl From<Error> for Failure {
 }
 
 /// Runs as long as the node.
-pub async fn run(handle: Handle, authority: Arc<dyn Authority>, rng: ChaCha8Rng) {
+pub async fn run(handle: Handle, authority: Arc<dyn CertificateAuthority>, rng: ChaCha8Rng) {
     let clock = handle.clock().clone();
     let mut orders = Orders {
         handle,
@@ -118,11 +118,11 @@ pub async fn run(handle: Handle, authority: Arc<dyn Authority>, rng: ChaCha8Rng)
 
 struct Orders {
     handle: Handle,
-    authority: Arc<dyn Authority>,
+    authority: Arc<dyn CertificateAuthority>,
     rng: ChaCha8Rng,
     /// By host: the secret that was last opened, and what it contained.
     held: BTreeMap<String, (fleet::secret::Secret, Option<Held>)>,
-    /// A moment, and the time that the authority had then.
+    /// A moment, and the time that the CA had then.
     time: Option<(Instant, u64)>,
     /// Why the last contact has failed.
     unreachable: Option<String>,
@@ -206,7 +206,7 @@ impl Orders {
         Ok(held)
     }
 
-    /// Reads the time of the authority.
+    /// Reads the time of the CA.
     async fn contact(&mut self) {
         let answer = self.call(self.authority.time_ms()).await;
         let now = self.handle.clock().now();
@@ -282,7 +282,7 @@ impl Orders {
         Ok(self.store(&name, &value).await?)
     }
 
-    /// The key of an account that the authority knows, and for which workers answer.
+    /// The key of an account that the CA knows, and for which workers answer.
     async fn account(&mut self, term: Term) -> Result<PrivateKey, Failure> {
         let cluster = self.handle.cluster();
         let stored = self.handle.open_secret(&cluster, ACCOUNT_SECRET).await?;

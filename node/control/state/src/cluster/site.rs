@@ -261,7 +261,7 @@ impl ClusterState {
         let keys = self.access.api_keys.values();
         let keys = keys.filter(|key| is_site(key.user.as_str()));
         for id in keys.map(|key| key.id.clone()).collect::<Vec<_>>() {
-            // Refused only for the last key with all rights.
+            // Refused only for the last key with all permissions.
             self.access.revoke_api_key(&id, at).ok();
         }
         self.set_site(None);

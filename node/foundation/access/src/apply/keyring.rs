@@ -2,13 +2,13 @@
 //! cluster works.
 //!
 //! ```text
-//! KeysRotate ─▶ both keys and both authorities are accepted
+//! KeysRotate ─▶ both keys and both CAs are accepted
 //!   secrets are encrypted again, one after the other ─▶ PreviousKeyDrop
 //!   nodes get new certificates                       ─▶ AuthorityRetire
 //! ```
 
 use crate::records::Key;
-use crate::{Access, Holder, KeyRotation, SEALED_LEN_MAX, StoredAuthority};
+use crate::{Access, Holder, KeyRotation, SEALED_LEN_MAX, StoredCa};
 use base::error::Refusal;
 use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::NodeId;
@@ -124,7 +124,7 @@ impl Access {
             let message = "secrets are still being encrypted with the key of the last rotation";
             return refuse(Refusal::Conflict, message);
         }
-        let current = self.usable_authority().map(|record| &record.root);
+        let current = self.usable_ca().map(|record| &record.root);
         let replaced = rotation.authority.as_ref();
         let replaced = replaced.and_then(|record| record.previous.as_ref());
         let is_current = self.keyring.id == rotation.previous.id
@@ -146,7 +146,7 @@ impl Access {
         self.mark_dirty(Key::Keyring);
         let mut message = "data key replaced".to_owned();
         if let Some(record) = &rotation.authority {
-            let authority = StoredAuthority {
+            let authority = StoredCa {
                 data_key: at.index,
                 record: record.clone(),
             };
@@ -180,14 +180,14 @@ impl Access {
         CommandResult::Nothing
     }
 
-    /// Refuses the previous authority. The join tokens from before the rotation end with it: they
-    /// name this authority, so no new node would show them to a manager.
-    pub(super) fn retire_authority(&mut self, at: EntryContext) -> CommandResult {
+    /// Refuses the previous CA. The join tokens from before the rotation end with it: they
+    /// name this CA, so no new node would show them to a manager.
+    pub(super) fn retire_ca(&mut self, at: EntryContext) -> CommandResult {
         let authority = self.settings.authority.as_ref();
         let rotated = authority.filter(|authority| authority.record.previous.is_some());
         if let Some(authority) = rotated {
             let record = authority.record.finish_rotation();
-            let authority = StoredAuthority {
+            let authority = StoredCa {
                 record,
                 ..authority.clone()
             };

@@ -6,7 +6,7 @@ use crate::records::Key;
 use base::member::Member;
 use base::records::EntryContext;
 use base::types::NodeId;
-use identity::rights::OwnedObject;
+use identity::permissions::OwnedObject;
 use identity::{ApiKey, Grants};
 use std::collections::BTreeSet;
 

@@ -49,7 +49,7 @@ fn only_managers_of_the_cluster_make_admin_keys() {
         );
     }
     let outsider = create(&other.issue("manager/7", NOW_MS), end_ms);
-    let unknown = AdminKeyRefused::Rejected(Rejection::UnknownAuthority);
+    let unknown = AdminKeyRefused::Rejected(Rejection::UnknownCa);
     assert_eq!(check(&outsider, &trust, NOW_MS), Err(unknown));
 }
 

@@ -144,11 +144,11 @@ async fn wrong_callers_are_refused_and_learn_why() {
         (
             other.issue("manager/2", NOW_MS),
             MANAGERS,
-            Rejection::UnknownAuthority,
-            Refused::UnknownAuthority,
+            Rejection::UnknownCa,
+            Refused::UnknownCa,
         ),
     ] {
-        // The caller trusts the server's authority, so only the server refuses.
+        // The caller trusts the server's CA, so only the server refuses.
         let mut caller = caller;
         caller.trust = manager.trust().clone();
         let expected = Expected::Manager(NodeId(1));
@@ -162,7 +162,7 @@ async fn wrong_callers_are_refused_and_learn_why() {
     }
 }
 
-/// A cluster that is restored from a backup has the authority of the old one, but another id. Its
+/// A cluster that is restored from a backup has the CA of the old one, but another id. Its
 /// managers decide whether they adopt the old workers.
 #[tokio::test]
 async fn workers_reach_the_managers_of_a_restored_cluster() {
@@ -220,7 +220,7 @@ async fn wrong_servers_are_rejected() {
         (
             other.issue("manager/1", NOW_MS),
             Expected::Manager(NodeId(1)),
-            Rejection::UnknownAuthority,
+            Rejection::UnknownCa,
         ),
     ] {
         let (accepted, connected) = meet((&node(&server), ANYONE), (&caller, expected)).await;
@@ -282,20 +282,20 @@ async fn joining_node_finds_its_cluster_by_the_token() {
     let token = JoinToken::generate(authority, &mut cluster.rng).reveal();
     let token: JoinToken = token.parse().unwrap();
     let newcomer = Tls::new(clock(NOW_MS), nobody());
-    let expected = Expected::Authority(token.authority().unwrap());
+    let expected = Expected::Ca(token.authority().unwrap());
     let manager = node(&cluster.issue("manager/1", NOW_MS));
     let (accepted, connected) = meet((&manager, ANYONE), (&newcomer, expected)).await;
     assert!(accepted.is_ok() && connected.is_ok());
 
     let mut outsider = Cluster::new(5);
     for name in ["manager/1", "worker/1"] {
-        // The stranger also sends the certificate of the right authority, which is public.
+        // The stranger also sends the certificate of the right CA, which is public.
         let mut credentials = outsider.issue(name, NOW_MS);
         credentials.trust.previous = Some(cluster.record.root.clone());
         let found = meet((&node(&credentials), ANYONE), (&newcomer, expected)).await;
         let rejection = found.1.map(|_| ()).unwrap_err();
         assert!(
-            matches!(rejection, Error::Rejected(Rejection::UnknownAuthority)),
+            matches!(rejection, Error::Rejected(Rejection::UnknownCa)),
             "{rejection}"
         );
     }

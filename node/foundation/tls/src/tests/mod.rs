@@ -1,14 +1,14 @@
 //! Tests of this crate with `identity`: a small cluster whose nodes meet over streams in memory.
 
 mod admin_key;
-mod authority;
+mod ca;
 mod handshake;
 mod openssl;
 mod signed_token;
 
 use crate::{IsRevoked, Tls};
 use base::types::ClusterId;
-use identity::authority::{Authority, AuthorityRecord, USER_LIFETIME};
+use identity::ca::{CaRecord, CertificateAuthority, USER_LIFETIME};
 use identity::credentials::Credentials;
 use identity::key::PrivateKey;
 use identity::name::{Identity, Subject};
@@ -24,11 +24,11 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// When the tests take place: in the year 2026.
 const NOW_MS: u64 = 1_780_000_000_000;
 
-/// A cluster with its authority.
+/// A cluster with its CA.
 struct Cluster {
     id: ClusterId,
     data_key: DataKey,
-    record: AuthorityRecord,
+    record: CaRecord,
     rng: ChaCha8Rng,
 }
 
@@ -37,7 +37,7 @@ impl Cluster {
         let seed = [u8::try_from(id).unwrap(); 32];
         let mut rng = Rngs::from_seed(seed).stream("test");
         let data_key = DataKey::generate(&mut rng);
-        let authority = Authority::new(PrivateKey::generate(&mut rng));
+        let authority = CertificateAuthority::new(PrivateKey::generate(&mut rng));
         let record = authority.seal(&data_key, &mut rng);
         Cluster {
             id: ClusterId(id),

@@ -75,7 +75,7 @@ fn openssl_verifies_certificates_and_requests() {
         "verify -x509_strict -CAfile old-root.pem old.pem",
         "verify -x509_strict -purpose sslserver -verify_hostname localhost -CAfile new-root.pem new.pem",
         "verify -x509_strict -purpose sslclient -verify_ip 127.0.0.1 -CAfile new-root.pem new.pem",
-        // A node that knows only the old authority accepts the new one through the cross-signed
+        // A node that knows only the old CA accepts the new one through the cross-signed
         // certificate.
         "verify -x509_strict -untrusted new-all.pem -CAfile old-root.pem new.pem",
     ] {

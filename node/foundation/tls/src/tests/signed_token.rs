@@ -34,11 +34,11 @@ fn token_is_accepted_until_it_expires_or_its_authority_is_retired() {
     let trust = cluster.record.finish_rotation().trust(cluster.id);
     for trust in [Some(&trust), None] {
         let checked = check(&text, trust, NOW_MS);
-        assert_eq!(checked, Err(TokenRefused::UnknownAuthority));
+        assert_eq!(checked, Err(TokenRefused::UnknownCa));
     }
 }
 
-/// A restored cluster has the same authority, and may have lost the revocation of the key.
+/// A restored cluster has the same CA, and may have lost the revocation of the key.
 #[test]
 fn token_is_only_for_its_cluster() {
     let cluster = Cluster::new(1);

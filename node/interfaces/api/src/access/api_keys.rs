@@ -15,8 +15,8 @@ use api_types::params::API_KEY;
 use base::error::{Code, Error};
 use base::sync::lock;
 use identity::api_key::{ApiKey, ApiKeyText};
-use identity::rights::Right;
-use identity::{Grant, Grants, MissingRight, UserName};
+use identity::permissions::Permission;
+use identity::{Grant, Grants, MissingPermission, UserName};
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ const OVERLAP_MS: u64 = 3_600_000;
 
 pub(crate) async fn show_auth(call: ApiRequest) -> Result<AuthAnswer, Error> {
     let (cluster, fresh) = call.cluster().await?;
-    let authority = cluster.access.usable_authority();
+    let authority = cluster.access.usable_ca();
     let handle = &call.api.handle;
     Ok(AuthAnswer {
         mode: handle.auth_mode(),
@@ -43,7 +43,7 @@ pub(crate) async fn set_auth(call: ApiRequest, body: AuthRequest) -> Result<Writ
     call.commit(Command::AuthModeSet { mode: body.mode }).await
 }
 
-/// Replaces the data key and the authority, or ends the acceptance of the previous authority.
+/// Replaces the data key and the CA, or ends the acceptance of the previous CA.
 pub(crate) async fn rotate_keys(call: ApiRequest, body: KeysRequest) -> Result<WriteHeader, Error> {
     if body.finish {
         check_managers_are_ready(&call).await?;
@@ -60,7 +60,7 @@ pub(crate) async fn rotate_keys(call: ApiRequest, body: KeysRequest) -> Result<W
     Ok(write_header(&outcome))
 }
 
-/// Refuses to end the acceptance of the previous authority while a manager needs it. Such managers
+/// Refuses to end the acceptance of the previous CA while a manager needs it. Such managers
 /// could be the majority as soon as another one fails, and would never find each other.
 async fn check_managers_are_ready(call: &ApiRequest) -> Result<(), Error> {
     let handle = &call.api.handle;
@@ -159,13 +159,13 @@ pub(crate) async fn rotate(call: ApiRequest, body: RotateRequest) -> Result<ApiK
 /// `secret-values:shop-` must not give out `secret-values:shop-test-db`. The other kinds of objects
 /// need no such rule: the caller has the role `admin` for all of them.
 fn check_shared_secrets(caller: &Grants, given: &Grants) -> Result<(), Error> {
-    let unlimited = Grant::Right(Right::SecretValues, String::new());
+    let unlimited = Grant::Permission(Permission::SecretValues, String::new());
     for grant in given.iter() {
-        if let Grant::Right(Right::SecretValues, limit) = grant
+        if let Grant::Permission(Permission::SecretValues, limit) = grant
             && identity::stack_scope::split(limit).is_none()
             && !caller.iter().any(|own| own == grant || *own == unlimited)
         {
-            return Err(forbidden(&MissingRight {
+            return Err(forbidden(&MissingPermission {
                 missing: grant.clone(),
             }));
         }
@@ -182,7 +182,7 @@ fn authority(call: &ApiRequest) -> Option<String> {
 /// Runs `make` with the random numbers for tokens.
 fn generate(
     call: &ApiRequest,
-    make: impl FnOnce(&mut ChaCha8Rng) -> Result<(ApiKeyText, ApiKey), MissingRight>,
+    make: impl FnOnce(&mut ChaCha8Rng) -> Result<(ApiKeyText, ApiKey), MissingPermission>,
 ) -> Result<(ApiKeyText, ApiKey), Error> {
     let mut rng = lock(&call.api.token_rng);
     make(&mut rng).map_err(|missing| forbidden(&missing))

@@ -64,7 +64,8 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
-    /// None for requests that change nothing, or that have an event and check all rights before.
+    /// None for requests that change nothing, or that have an event and check all permissions
+    /// before.
     pub(crate) async fn begin(call: &ApiRequest, uri: &Uri) -> Option<Attempt> {
         let (route, api) = (call.route, &call.api);
         let kind = kind_of(route);
@@ -122,7 +123,7 @@ impl Drop for Attempt {
     }
 }
 
-/// Records the error of a check of rights, if it is a refusal.
+/// Records the error of a check of permissions, if it is a refusal.
 pub(crate) fn record_refusal(call: &ApiRequest, uri: &Uri, error: &Error) {
     if error.code == Code::Forbidden {
         let (path, reason) = (printable(uri.path()), printable(&error.message));
@@ -270,7 +271,7 @@ impl Queue {
         let mut entries = waiting.entries.iter();
         match entries.position(|(other, _)| may_merge && is_like(other)) {
             Some(at) => waiting.entries[at].1 += 1,
-            // Changes need a right, so they cannot flood the manager's log.
+            // Changes need a permission, so they cannot flood the manager's log.
             None if may_merge && waiting.entries.len() == WAITING_MAX => waiting.dropped += 1,
             None => {
                 let (kind, user) = (&entry.kind, entry.user.as_deref().unwrap_or_default());

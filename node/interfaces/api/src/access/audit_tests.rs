@@ -10,7 +10,7 @@ use crate::services::tests::{create_sample_secret, load_sample_fleet};
 use crate::test_server::{TestServer, WriteFault};
 use access::AuthMode;
 use api_types::Role;
-use api_types::operation::{Class, ExtraRight};
+use api_types::operation::{Class, ExtraPermission};
 use api_types::operations::{Id, ROUTES};
 use state::cluster::audit::AuditLog;
 use std::time::Duration;
@@ -47,7 +47,7 @@ async fn every_administrative_change_is_recorded_with_its_user() {
                 route.id,
                 Id::VerifyState | Id::VerifyReplica | Id::CheckJoin
             )
-            || route.extra_right == Some(ExtraRight::Replicate);
+            || route.extra_permission == Some(ExtraPermission::Replicate);
         // The broker of this server writes no events.
         let is_of_topic = route.path.starts_with("/v1/topics");
         if !matches!(route.role, Role::Operate | Role::Admin)

@@ -170,10 +170,10 @@ fn check_join_token<'a>(
 fn check_admin_key<'a>(call: &ApiRequest, text: &str) -> Result<Credential<'a>, Refused> {
     let manager = call.api.handle.check_admin_key(text);
     manager.map(Credential::AdminKey).map_err(|why| {
-        // This manager may not know the authority yet, or the member that made the key.
+        // This manager may not know the CA yet, or the member that made the key.
         let may_be_new = matches!(
             why,
-            AdminKeyRefused::Rejected(Rejection::UnknownAuthority | Rejection::Revoked)
+            AdminKeyRefused::Rejected(Rejection::UnknownCa | Rejection::Revoked)
         );
         Refused::new(why, may_be_new)
     })
@@ -186,12 +186,12 @@ fn check_token<'a>(
 ) -> Result<Credential<'a>, Refused> {
     let (trust, now_ms) = (call.api.handle.trust(), call.api.clock.wall_ms());
     let claims = signed_token::check(text, trust.as_ref(), now_ms)
-        .map_err(|why| Refused::new(why, why == TokenRefused::UnknownAuthority))?;
+        .map_err(|why| Refused::new(why, why == TokenRefused::UnknownCa))?;
     let end_ms = claims.end_ms();
     check_secret(cluster, call, "token", claims.secret, end_ms)
 }
 
-/// The handshake has verified the certificate. Those of nodes give no rights.
+/// The handshake has verified the certificate. Those of nodes give no permissions.
 fn check_certificate<'a>(
     cluster: &'a ClusterState,
     call: &ApiRequest,

@@ -8,11 +8,12 @@ use crate::access::http_tests::set_up;
 use crate::server::contract_tests::{assert_matches_schema, sample};
 use crate::services::tests::create_sample_secret;
 use crate::test_server::TestServer;
-use access::{AuthMode, StoredAuthority};
+use access::{AuthMode, StoredCa};
 use api_types::operations::Id;
 use base::types::WorkerId;
 use identity::{
-    ApiKey, Authority, Credentials, Grants, Peer, PrivateKey, SigningRequest, Subject, request,
+    ApiKey, CertificateAuthority, Credentials, Grants, Peer, PrivateKey, SigningRequest, Subject,
+    request,
 };
 use manager_api::testing::status;
 use rt::Rngs;
@@ -33,14 +34,14 @@ pub(crate) enum Proof {
     Certificate,
 }
 
-/// Gives the cluster the authority that [`TestServer::certify`] uses. It needs a data key.
-pub(crate) async fn create_authority(world: &TestServer) {
+/// Gives the cluster the CA that [`TestServer::certify`] uses. It needs a data key.
+pub(crate) async fn create_ca(world: &TestServer) {
     let pair = world.vault.pair().await.unwrap();
     let mut rng = Rngs::from_seed([5; 32]).stream("test");
-    let authority = Authority::new(PrivateKey::generate(&mut rng));
+    let authority = CertificateAuthority::new(PrivateKey::generate(&mut rng));
     world.cluster(|cluster| {
         let key = world.vault.data_key(&pair, cluster, status().id).unwrap();
-        Arc::make_mut(&mut cluster.access.settings).authority = Some(StoredAuthority {
+        Arc::make_mut(&mut cluster.access.settings).authority = Some(StoredCa {
             data_key: cluster.access.keyring.id,
             record: authority.seal(&key, &mut rng),
         });
@@ -113,11 +114,11 @@ async fn ask(world: &TestServer, header: &str, wanted: Proof, ttl_ms: u64) -> (u
     send(world, header, Id::IssueCertificate, Some(body)).await
 }
 
-/// A cluster with an authority, and the text of an API key with all rights.
+/// A cluster with a CA, and the text of an API key with all permissions.
 async fn cluster(mode: AuthMode) -> (TestServer, String) {
     let world = TestServer::new().await;
     create_sample_secret(&world).await;
-    create_authority(&world).await;
+    create_ca(&world).await;
     let all: Vec<String> = Grants::all().iter().map(ToString::to_string).collect();
     let key = set_up(
         &world,

@@ -13,7 +13,7 @@ use base::error::{Code, Error};
 use base::feature_level;
 use identity::UserName;
 use identity::api_key::SecretId;
-use identity::authority::{USER_LIFETIME, USER_LIFETIME_MAX};
+use identity::ca::{USER_LIFETIME, USER_LIFETIME_MAX};
 use identity::signed_token::{self, Claims};
 use manager_api::security::certificates::Issuer;
 use std::time::Duration;

@@ -4,18 +4,18 @@
     reason = "each test builds the runtime it runs on"
 )]
 
-use crate::access::credential_tests::{Proof, create_authority, present};
+use crate::access::credential_tests::{Proof, create_ca, present};
 use crate::server::bounds_tests::event;
 use crate::server::contract_tests::sample;
 use crate::services::tests::{create_sample_secret, load_sample_fleet};
 use crate::test_server::TestServer;
-use access::{AuthMode, Holder, Keyring, StoredAuthority};
+use access::{AuthMode, Holder, Keyring, StoredCa};
 use api_types::Role;
-use api_types::operation::{Class, ExtraRight};
+use api_types::operation::{Class, ExtraPermission};
 use api_types::operations::{Id, ROUTES};
 use api_types::params::OF_SERVICE;
 use base::types::{Incarnation, NodeId, WorkerId};
-use identity::{ApiKey, Authority, Grant, Grants, PrivateKey, Subject, rights};
+use identity::{ApiKey, CertificateAuthority, Grant, Grants, PrivateKey, Subject, permissions};
 use secrets::seal::{DataKey, KeyPair};
 use state::ClusterState;
 use std::collections::BTreeSet;
@@ -39,7 +39,7 @@ pub(crate) fn set_up(world: &TestServer, mode: AuthMode, grants: &[&str]) -> Str
 
 /// Sends the sample request of every operation, with an API key that has `grants` or without a key.
 /// Only what `has` includes is answered. The rest changes nothing, and the refusal names the role.
-async fn check_every_operation(grants: Option<&str>, has: Option<rights::Role>) {
+async fn check_every_operation(grants: Option<&str>, has: Option<permissions::Role>) {
     check_every_operation_in(TestServer::new().await, Proof::ApiKey, grants, has).await;
 }
 
@@ -47,14 +47,14 @@ async fn check_every_operation_in(
     mut world: TestServer,
     proof: Proof,
     grants: Option<&str>,
-    has: Option<rights::Role>,
+    has: Option<permissions::Role>,
 ) {
     load_sample_fleet(&world).await;
     create_sample_secret(&world).await;
     let key = set_up(&world, AuthMode::Required, grants.as_slice());
     let mut headers = "content-type: application/json\r\n".to_owned();
     if proof != Proof::ApiKey {
-        create_authority(&world).await;
+        create_ca(&world).await;
     }
     if grants.is_some() {
         headers += &present(&mut world, &key, proof, 3_600_000).await;
@@ -63,9 +63,9 @@ async fn check_every_operation_in(
     for route in ROUTES {
         let role = match route.role {
             Role::Anyone | Role::Worker => None,
-            Role::Read => Some(rights::Role::Read),
-            Role::Operate => Some(rights::Role::Operate),
-            Role::Admin => Some(rights::Role::Admin),
+            Role::Read => Some(permissions::Role::Read),
+            Role::Operate => Some(permissions::Role::Operate),
+            Role::Admin => Some(permissions::Role::Admin),
         };
         let of_every_key = [
             Id::ShowCluster,
@@ -96,7 +96,7 @@ async fn check_every_operation_in(
             assert!(before == state(), "{method} {target} changed something");
             continue;
         }
-        if route.extra_right == Some(ExtraRight::Replicate) && grants.is_some() {
+        if route.extra_permission == Some(ExtraPermission::Replicate) && grants.is_some() {
             let may = grants == Some("replicate");
             // This server has no broker.
             let needs_broker = matches!(route.id, Id::ReadSiteRecords | Id::ReadSiteOffsets);
@@ -105,10 +105,12 @@ async fn check_every_operation_in(
             assert_eq!(status, expected, "{target}: {text}");
             continue;
         }
-        let names =
-            |role: rights::Role| text.contains(&format!("the permission `{}", Grant::Role(role)));
+        let names = |role: permissions::Role| {
+            text.contains(&format!("the permission `{}", Grant::Role(role)))
+        };
         // A transaction first needs to read the keys that it compares.
-        let lacks_read = route.id == Id::Transact && has.is_none() && names(rights::Role::Read);
+        let lacks_read =
+            route.id == Id::Transact && has.is_none() && names(permissions::Role::Read);
         let lacks_role = status == 403 && (role.is_some_and(names) || lacks_read);
         assert_eq!(
             lacks_role, !may,
@@ -137,9 +139,9 @@ async fn without_a_key_no_operation_shows_or_changes_anything() {
 
 #[tokio::test]
 async fn each_role_permits_only_its_operations() {
-    check_every_operation(Some("read"), Some(rights::Role::Read)).await;
-    check_every_operation(Some("operate"), Some(rights::Role::Operate)).await;
-    check_every_operation(Some("admin"), Some(rights::Role::Admin)).await;
+    check_every_operation(Some("read"), Some(permissions::Role::Read)).await;
+    check_every_operation(Some("operate"), Some(permissions::Role::Operate)).await;
+    check_every_operation(Some("admin"), Some(permissions::Role::Admin)).await;
     check_every_operation(Some("replicate"), None).await;
 }
 
@@ -147,7 +149,7 @@ async fn each_role_permits_only_its_operations() {
 #[tokio::test]
 async fn tokens_and_certificates_permit_only_what_their_key_does() {
     for (proof, grants, has) in [
-        (Proof::Token, "read", Some(rights::Role::Read)),
+        (Proof::Token, "read", Some(permissions::Role::Read)),
         (Proof::Certificate, "read:transaction/a", None),
     ] {
         check_every_operation_in(TestServer::new().await, proof, Some(grants), has).await;
@@ -162,8 +164,8 @@ async fn roles_for_some_objects_permit_only_operations_on_these() {
     load_sample_fleet(&world).await;
     create_sample_secret(&world).await;
     let role = |role: Role| match role {
-        Role::Read => rights::Role::Read,
-        Role::Operate => rights::Role::Operate,
+        Role::Read => permissions::Role::Read,
+        Role::Operate => permissions::Role::Operate,
         other => panic!("objects need no role {other:?}"),
     };
     let mut kinds = BTreeSet::new();
@@ -179,7 +181,7 @@ async fn roles_for_some_objects_permit_only_operations_on_these() {
             if may && route.class == Class::Stream {
                 continue; // It would never end.
             }
-            let granted = Grant::Scoped(rights::Role::Operate, kind, prefix.to_owned());
+            let granted = Grant::Scoped(permissions::Role::Operate, kind, prefix.to_owned());
             let key = set_up(&world, AuthMode::Required, &[&granted.to_string()]);
             let headers =
                 format!("content-type: application/json\r\nauthorization: Bearer {key}\r\n");
@@ -259,7 +261,7 @@ async fn workers_of_all_former_clusters_may_ask_to_register() {
 }
 
 #[tokio::test]
-async fn refusals_name_the_missing_right() {
+async fn refusals_name_the_missing_permission() {
     let world = TestServer::new().await;
     load_sample_fleet(&world).await;
     let grants = ["read:key/", "operate:key/app/", "operate:service/"];
@@ -324,7 +326,7 @@ async fn refusals_name_the_missing_right() {
 }
 
 #[tokio::test]
-async fn no_role_includes_rights_over_machines_and_people() {
+async fn no_role_includes_permissions_over_machines_and_people() {
     let world = TestServer::new().await;
     load_sample_fleet(&world).await;
     let key = set_up(&world, AuthMode::Required, &["admin"]);
@@ -361,7 +363,7 @@ async fn no_role_includes_rights_over_machines_and_people() {
 }
 
 #[tokio::test]
-async fn a_plain_route_for_a_host_with_acme_needs_the_right_to_its_certificate() {
+async fn a_plain_route_for_a_host_with_acme_needs_the_permission_to_its_certificate() {
     let world = TestServer::new().await;
     load_sample_fleet(&world).await;
     let key = set_up(&world, AuthMode::Required, &["operate:service/z"]);
@@ -380,7 +382,7 @@ async fn a_plain_route_for_a_host_with_acme_needs_the_right_to_its_certificate()
 }
 
 #[tokio::test]
-async fn aliases_need_the_right_for_their_whole_stack() {
+async fn aliases_need_the_permission_for_their_whole_stack() {
     let world = TestServer::new().await;
     load_sample_fleet(&world).await;
     let key = set_up(&world, AuthMode::Required, &["operate:service/shop-admin-"]);
@@ -397,7 +399,7 @@ async fn aliases_need_the_right_for_their_whole_stack() {
 }
 
 #[tokio::test]
-async fn containers_need_rights_for_what_they_get_from_their_worker() {
+async fn containers_need_permissions_for_what_they_get_from_their_worker() {
     let world = TestServer::new().await;
     load_sample_fleet(&world).await;
     let key = set_up(&world, AuthMode::Required, &["admin", "host-paths:/srv"]);
@@ -460,7 +462,7 @@ async fn warn_refuses_nothing() {
     world.stop().await;
 }
 
-/// A key with these rights sends a request.
+/// A key with these permissions sends a request.
 pub(crate) async fn send_with(
     world: &TestServer,
     key: &str,
@@ -474,7 +476,7 @@ pub(crate) async fn send_with(
 }
 
 #[tokio::test]
-async fn rollback_needs_the_rights_for_the_previous_version() {
+async fn rollback_needs_the_permissions_for_the_previous_version() {
     let world = TestServer::new().await;
     load_sample_fleet(&world).await;
     let key = set_up(&world, AuthMode::Required, &["operate"]);
@@ -559,7 +561,8 @@ async fn rotation_does_not_end_while_a_node_has_no_new_certificate() {
     let world = TestServer::new().await;
     let mut rng = rt::Rngs::from_seed([9; 32]).stream("test");
     let data_key = DataKey::generate(&mut rng);
-    let record = Authority::new(PrivateKey::generate(&mut rng)).seal(&data_key, &mut rng);
+    let record =
+        CertificateAuthority::new(PrivateKey::generate(&mut rng)).seal(&data_key, &mut rng);
     let record = record.rotate(
         PrivateKey::generate(&mut rng),
         &data_key,
@@ -574,7 +577,7 @@ async fn rotation_does_not_end_while_a_node_has_no_new_certificate() {
     };
     let publish = |is_ready: bool| {
         world.cluster(|cluster| {
-            let authority = StoredAuthority {
+            let authority = StoredCa {
                 data_key: 1,
                 record: record.clone(),
             };
@@ -593,12 +596,7 @@ async fn rotation_does_not_end_while_a_node_has_no_new_certificate() {
     };
     let is_rotating = || {
         let cluster = &world.replica.lock().unwrap().cluster;
-        cluster
-            .access
-            .usable_authority()
-            .unwrap()
-            .previous
-            .is_some()
+        cluster.access.usable_ca().unwrap().previous.is_some()
     };
     publish(false);
     let (status, error) = finish().await;
@@ -628,9 +626,9 @@ async fn rotation_does_not_end_while_a_node_has_no_new_certificate() {
 }
 
 /// A linearizable read waits until a manager that was down has caught up. Only then does it know
-/// that a key was revoked, or that requests need rights.
+/// that a key was revoked, or that requests need permissions.
 #[tokio::test]
-async fn newer_data_is_not_returned_by_older_rights() {
+async fn newer_data_is_not_returned_by_older_permissions() {
     let world = TestServer::new().await;
     let key = set_up(&world, AuthMode::Required, &["read"]);
     let learn = |cluster: &ClusterState| {

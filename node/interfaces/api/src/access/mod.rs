@@ -1,7 +1,7 @@
 //! Decides whether a caller may do what a request asks for. No other code decides this.
 //!
 //! The list of operations has the role that each one needs, the kind of the objects for which it is
-//! needed, and the rights that no role includes. Here these are checked for a request.
+//! needed, and the permissions that no role includes. Here these are checked for a request.
 //!
 //! [`caller`] finds out who sends it. Keys and the auth mode are those of the state that this node
 //! has applied:
@@ -11,9 +11,9 @@
 //!   current. So a manager that was stopped or paused while a key was revoked does not accept it
 //!   for a change.
 //! - Reads are only checked against the applied state, so that they work without a leader. But a
-//!   read may wait until this node has caught up. So a result is withheld if the rights have
+//!   read may wait until this node has caught up. So a result is withheld if the permissions have
 //!   changed since the request was checked.
-//! - Streams check the rights again before each event.
+//! - Streams check the permissions again before each event.
 //! - A key that this node does not know may be new: it is refused only after a confirmed read.
 
 pub(crate) mod api_keys;
@@ -43,7 +43,7 @@ use crate::server::request::ApiRequest;
 use crate::workers::access as worker_access;
 use access::{AuthMode, TokenRole};
 use api_types::changes::{Change, ChangesRequest};
-use api_types::operation::ExtraRight;
+use api_types::operation::ExtraPermission;
 use api_types::operations::Id;
 use api_types::params::{
     CONSISTENCY, FORCE, GROUP, KEY, NAME_PREFIX, OF_SERVICE, Param, SECRET, SERVICE, TASK,
@@ -58,8 +58,8 @@ use base::types::Consistency;
 use bytes::Bytes;
 use fleet::Fleet;
 use http::Method;
-use identity::rights::{self, Kind, Object, Right, prefix_of_keys};
-use identity::{Grants, MissingRight, Needed};
+use identity::permissions::{self, Kind, Object, Permission, prefix_of_keys};
+use identity::{Grants, MissingPermission, Needed};
 use kv::Access;
 pub(crate) use manager_api::Checked;
 use manager_api::Handle;
@@ -81,7 +81,7 @@ pub(crate) enum Scope {
     Limited,
 }
 
-/// Refuses a request whose caller lacks a right. While auth is `warn`, only logs it.
+/// Refuses a request whose caller lacks a permission. While auth is `warn`, only logs it.
 pub(crate) async fn check(call: &ApiRequest) -> Result<Scope, Error> {
     if call.route.role == Role::Anyone {
         return Ok(Scope::Everything);
@@ -90,7 +90,7 @@ pub(crate) async fn check(call: &ApiRequest) -> Result<Scope, Error> {
     if call.route.id == Id::ShowCluster && !call.api.handle.is_loaded() {
         return Ok(Scope::Everything);
     }
-    wait_for_current_rights(call).await?;
+    wait_for_current_permissions(call).await?;
     let cluster = call.api.handle.cluster();
     match mode_for(call) {
         AuthMode::Off => Ok(Scope::Everything),
@@ -134,19 +134,19 @@ fn mode_for(call: &ApiRequest) -> AuthMode {
 }
 
 /// See the comment of the module.
-async fn wait_for_current_rights(call: &ApiRequest) -> Result<(), Error> {
+async fn wait_for_current_permissions(call: &ApiRequest) -> Result<(), Error> {
     let (api, timeout) = (&call.api, call.timeout());
     api.handle.wait_until_loaded(timeout).await?;
     // Some operations that write nothing to the log change a node, such as its restart.
     let changes = call.route.class.is_write() || call.route.method != Method::GET;
     if changes {
-        api.handle.confirm_rights(timeout).await
+        api.handle.confirm_permissions(timeout).await
     } else {
         Ok(())
     }
 }
 
-/// Checks the rights for a stream again.
+/// Checks the permissions for a stream again.
 pub(crate) fn check_again(call: &ApiRequest) -> Result<(), Error> {
     let cluster = call.api.handle.cluster();
     match mode_for(call) {
@@ -155,9 +155,9 @@ pub(crate) fn check_again(call: &ApiRequest) -> Result<(), Error> {
     }
 }
 
-/// Refuses a caller without a valid key before the body of the request is read. The other rights
-/// may depend on the body. Returns the owner of the request, for its share of connections and
-/// memory; none for a stranger.
+/// Refuses a caller without a valid key before the body of the request is read. The other
+/// permissions may depend on the body. Returns the owner of the request, for its share of
+/// connections and memory; none for a stranger.
 pub(crate) async fn check_caller(call: &ApiRequest) -> Result<Option<String>, Error> {
     let handle = &call.api.handle;
     if call.route.role == Role::Anyone || call.route.id == Id::ShowCluster && !handle.is_loaded() {
@@ -194,16 +194,16 @@ pub(crate) async fn check_caller(call: &ApiRequest) -> Result<Option<String>, Er
 }
 
 /// The role that the operation needs; none for those without checks.
-fn role_of(call: &ApiRequest) -> Option<rights::Role> {
+fn role_of(call: &ApiRequest) -> Option<permissions::Role> {
     match call.route.role {
         Role::Anyone | Role::Worker => None,
-        Role::Read => Some(rights::Role::Read),
-        Role::Operate => Some(rights::Role::Operate),
-        Role::Admin => Some(rights::Role::Admin),
+        Role::Read => Some(permissions::Role::Read),
+        Role::Operate => Some(permissions::Role::Operate),
+        Role::Admin => Some(permissions::Role::Admin),
     }
 }
 
-/// What the caller may give to others: everything until requests need rights.
+/// What the caller may give to others: everything until requests need permissions.
 pub(crate) fn caller_grants(call: &ApiRequest) -> Result<Grants, Error> {
     let cluster = call.api.handle.cluster();
     match mode_for(call) {
@@ -217,8 +217,8 @@ pub(crate) fn handle_for(call: &ApiRequest) -> Handle {
     call.api.handle.for_user(&caller::user(call))
 }
 
-/// The error for a caller that lacks a right.
-pub(crate) fn forbidden(missing: &MissingRight) -> Error {
+/// The error for a caller that lacks a permission.
+pub(crate) fn forbidden(missing: &MissingPermission) -> Error {
     Error::new(Code::Forbidden, missing.to_string())
 }
 
@@ -232,7 +232,7 @@ fn authorize(cluster: &ClusterState, call: &ApiRequest) -> Result<Scope, Error> 
         return joining::authorize(token, call).map(|()| Scope::Limited);
     }
     let scope = check_role(&cluster.fleet, call, &caller, role)?;
-    check_extra_right(cluster, call, &caller)?;
+    check_extra_permission(cluster, call, &caller)?;
     if gives_lasting_access(call.route) && matches!(caller.credential, Credential::Derived { .. }) {
         let message = "a token or certificate cannot do this: the result would outlast it";
         return Err(Error::new(Code::Forbidden, message).hint("use the API key itself"));
@@ -243,11 +243,11 @@ fn authorize(cluster: &ClusterState, call: &ApiRequest) -> Result<Scope, Error> 
 /// Whether an operation creates a credential, or lets somebody in without one.
 fn gives_lasting_access(route: &Route) -> bool {
     matches!(route.id, Id::CreateApiKey | Id::RotateApiKey)
-        // The new one could be of a newer authority, and so survive `rotate-keys`.
+        // The new one could be of a newer CA, and so survive `rotate-keys`.
         || matches!(route.id, Id::IssueSignedToken | Id::IssueCertificate)
         || matches!(
-            route.extra_right,
-            Some(ExtraRight::TokenOfBody | ExtraRight::AllRights)
+            route.extra_permission,
+            Some(ExtraPermission::TokenOfBody | ExtraPermission::AllPermissions)
         )
 }
 
@@ -255,7 +255,7 @@ fn check_role(
     fleet: &Fleet,
     call: &ApiRequest,
     caller: &Caller<'_>,
-    role: rights::Role,
+    role: permissions::Role,
 ) -> Result<Scope, Error> {
     let everything = Needed::Role(role, Object::Cluster);
     if caller.grants.check(&everything).is_ok() {
@@ -267,7 +267,8 @@ fn check_role(
     }
     match call.route.id {
         Id::Transact => check_transaction(call, caller)?,
-        _ if call.route.extra_right == Some(ExtraRight::Replicate) && caller.is_known() => {}
+        _ if call.route.extra_permission == Some(ExtraPermission::Replicate)
+            && caller.is_known() => {}
         // Every key permits what clients need to find the leader.
         Id::ShowCluster | Id::Discover if caller.is_known() => {}
         // They give nothing that the caller does not have.
@@ -364,22 +365,22 @@ fn check_transaction(call: &ApiRequest, caller: &Caller<'_>) -> Result<(), Error
     let request: TxnRequest = call.json()?;
     let txn = txn_command(&request, &call.api.options.limits)?;
     if txn.success.is_empty() && txn.failure.is_empty() {
-        return caller.check(&Needed::Role(rights::Role::Operate, Object::Cluster));
+        return caller.check(&Needed::Role(permissions::Role::Operate, Object::Cluster));
     }
     txn.ranges()
         .try_for_each(|(access, key, end)| match access {
-            Access::Read => check(rights::Role::Read, key, end),
-            Access::Write => check(rights::Role::Operate, key, end),
+            Access::Read => check(permissions::Role::Read, key, end),
+            Access::Write => check(permissions::Role::Operate, key, end),
         })
 }
 
 /// Checks what the operation needs besides its role.
-fn check_extra_right(
+fn check_extra_permission(
     cluster: &ClusterState,
     call: &ApiRequest,
     caller: &Caller<'_>,
 ) -> Result<(), Error> {
-    let Some(right) = call.route.extra_right else {
+    let Some(permission) = call.route.extra_permission else {
         return Ok(());
     };
     let mut objects = StackAccess::new(&cluster.fleet, call, caller);
@@ -390,13 +391,13 @@ fn check_extra_right(
         let Some(port) = reserved_ports::find(spec, cluster, &call.api) else {
             return Ok(());
         };
-        let checked = objects.check_right(Right::HostCommands, spec);
+        let checked = objects.check_permission(Permission::HostCommands, spec);
         let hint = format!("port {port} is privileged, or a node uses it: choose another one");
         checked.map_err(|error| error.hint(hint))
     };
-    match right {
-        ExtraRight::Spec => check_new_spec(&objects, &call.json()?),
-        ExtraRight::SpecsOfChanges => {
+    match permission {
+        ExtraPermission::Spec => check_new_spec(&objects, &call.json()?),
+        ExtraPermission::SpecsOfChanges => {
             for change in call.json::<ChangesRequest>()?.changes {
                 match change {
                     Change::CreateSecret { name, stack, .. } => objects.add_secret(name, stack),
@@ -406,7 +407,7 @@ fn check_extra_right(
             }
             Ok(())
         }
-        ExtraRight::PreviousSpec => {
+        ExtraPermission::PreviousSpec => {
             let service = cluster.fleet.service(&call.required(&SERVICE));
             let target = service.and_then(|service| match call.get(&TO_VERSION) {
                 Some(version) => cluster.fleet.specs.get(&(service.id, version)),
@@ -414,34 +415,36 @@ fn check_extra_right(
             });
             target.map_or(Ok(()), |spec| check_new_spec(&objects, spec))
         }
-        ExtraRight::Exec => {
+        ExtraPermission::Exec => {
             let task = cluster.fleet.view.tasks.get(&call.required(&TASK));
             let spec = task.and_then(|task| cluster.fleet.specs.get(&(task.service, task.version)));
             // A task that this node does not know yet may be any task.
             let Some(spec) = spec else {
-                return check_all_rights(caller);
+                return check_all_permissions(caller);
             };
-            objects.check_right(Right::Exec, spec)?;
+            objects.check_permission(Permission::Exec, spec)?;
             objects.check_spec(spec)
         }
-        ExtraRight::SecretValue => objects.check_secret_value(&call.required(&SECRET)),
-        ExtraRight::ForcedRemoval if !call.flag(&FORCE) => Ok(()),
-        ExtraRight::ForcedRemoval => caller.check(&Needed::Right(Right::ForcedRemoval, b"")),
+        ExtraPermission::SecretValue => objects.check_secret_value(&call.required(&SECRET)),
+        ExtraPermission::ForcedRemoval if !call.flag(&FORCE) => Ok(()),
+        ExtraPermission::ForcedRemoval => {
+            caller.check(&Needed::Permission(Permission::ForcedRemoval, b""))
+        }
         // The answer has offsets of the topic. Without one, the group may have read any topic.
-        ExtraRight::TopicOfBody => {
+        ExtraPermission::TopicOfBody => {
             let prefix = call.json::<ResetRequest>()?.topic.unwrap_or_default();
             let topics = Object::Named(Kind::Topic, prefix.as_bytes());
-            caller.check(&Needed::Role(rights::Role::Read, topics))
+            caller.check(&Needed::Role(permissions::Role::Read, topics))
         }
-        ExtraRight::TokenOfBody => match call.json_or_default::<TokenRequest>()?.role {
-            TokenRole::Worker => caller.check(&Needed::Right(Right::Tokens, b"")),
-            TokenRole::Manager => check_all_rights(caller),
+        ExtraPermission::TokenOfBody => match call.json_or_default::<TokenRequest>()?.role {
+            TokenRole::Worker => caller.check(&Needed::Permission(Permission::Tokens, b"")),
+            TokenRole::Manager => check_all_permissions(caller),
         },
-        ExtraRight::Replicate => caller.check(&Needed::Right(Right::Replicate, b"")),
-        ExtraRight::Tokens => caller.check(&Needed::Right(Right::Tokens, b"")),
-        // Without auth, everybody has all rights. The recovery key opens the key of the cluster's
-        // certificate authority in later backups, which gives all rights, too.
-        ExtraRight::AllRights => check_all_rights(caller),
+        ExtraPermission::Replicate => caller.check(&Needed::Permission(Permission::Replicate, b"")),
+        ExtraPermission::Tokens => caller.check(&Needed::Permission(Permission::Tokens, b"")),
+        // Without auth, everybody has all permissions. The recovery key opens the key of the
+        // cluster's certificate authority in later backups, which gives all permissions, too.
+        ExtraPermission::AllPermissions => check_all_permissions(caller),
     }
 }
 
@@ -464,7 +467,7 @@ fn check_plain_routes(
     Ok(())
 }
 
-fn check_all_rights(caller: &Caller<'_>) -> Result<(), Error> {
+fn check_all_permissions(caller: &Caller<'_>) -> Result<(), Error> {
     let all = caller.grants.check_includes(&Grants::all());
     all.map_err(|missing| caller.refusal(&missing))
 }
@@ -503,10 +506,10 @@ impl Caller<'_> {
 
     fn may_write_keys(&self) -> bool {
         self.grants
-            .has_role_for_some(rights::Role::Operate, Kind::Key)
+            .has_role_for_some(permissions::Role::Operate, Kind::Key)
     }
 
-    fn refusal(&self, missing: &MissingRight) -> Error {
+    fn refusal(&self, missing: &MissingPermission) -> Error {
         let hint = match &self.credential {
             Credential::None | Credential::JoinToken(_) => "the request has no API key: set SEAWORTHY_API_KEY, or send the header `Authorization: Bearer KEY`".to_owned(),
             Credential::ApiKey(key) | Credential::Derived { key, .. } => format!("API key {} of {} does not have this permission", key.id, key.user),

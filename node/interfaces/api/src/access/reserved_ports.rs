@@ -1,4 +1,4 @@
-//! Ports that a service may take only with the right `host-commands`, or not at all.
+//! Ports that a service may take only with the permission `host-commands`, or not at all.
 //!
 //! Workers listen on them for the service as soon as they are free. While a manager or `sshd` on
 //! such a machine restarts, the service would get its port, and the credentials of its clients.

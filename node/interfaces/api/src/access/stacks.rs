@@ -13,7 +13,7 @@ use api_types::params::{IMAGE, NAME_PREFIX, SECRET, VOLUME};
 use base::error::{Code, Error};
 use base::types::ServiceId;
 use fleet::Fleet;
-use identity::rights::{Kind, Object, Right, Role, network_as_service};
+use identity::permissions::{Kind, Object, Permission, Role, network_as_service};
 use identity::{Grants, Needed, stack_scope};
 use serde::Deserialize;
 use service::{Spec, networks};
@@ -153,7 +153,7 @@ impl<'a> StackAccess<'a> {
     /// Checks what the tasks of a service get from their worker and from the cluster.
     pub(super) fn check_spec(&self, spec: &Spec) -> Result<(), Error> {
         if spec.image.is_none() && spec.builtin.is_none() {
-            self.check_right(Right::HostCommands, spec)?;
+            self.check_permission(Permission::HostCommands, spec)?;
         }
         let owner = spec.image.as_deref().and_then(service::uploaded::stack_of);
         if owner.is_some() && owner != spec.stack.as_deref() {
@@ -168,10 +168,10 @@ impl<'a> StackAccess<'a> {
             .chain(binds)
         {
             self.caller
-                .check(&Needed::Right(Right::HostPaths, path.as_bytes()))?;
+                .check(&Needed::Permission(Permission::HostPaths, path.as_bytes()))?;
         }
         if spec.container.controls_host() {
-            self.check_right(Right::HostCommands, spec)?;
+            self.check_permission(Permission::HostCommands, spec)?;
         }
         // An alias receives the whole stack's requests for that host name. A built-in service gets
         // the data that the stack has left under its name.
@@ -231,15 +231,22 @@ impl<'a> StackAccess<'a> {
     }
 
     /// Checks a permission that is limited by the name of a service.
-    pub(super) fn check_right(&self, right: Right, spec: &Spec) -> Result<(), Error> {
+    pub(super) fn check_permission(
+        &self,
+        permission: Permission,
+        spec: &Spec,
+    ) -> Result<(), Error> {
         let name = self.qualified(spec.stack.as_deref(), &spec.name);
-        self.caller.check(&Needed::Right(right, name.as_bytes()))
+        self.caller
+            .check(&Needed::Permission(permission, name.as_bytes()))
     }
 
     pub(super) fn check_secret_value(&self, name: &str) -> Result<(), Error> {
         let name = self.qualified(self.owner(Kind::Secret, name), name);
-        self.caller
-            .check(&Needed::Right(Right::SecretValues, name.as_bytes()))
+        self.caller.check(&Needed::Permission(
+            Permission::SecretValues,
+            name.as_bytes(),
+        ))
     }
 
     /// The uploaded images of a stack share their layers, so they belong to all its services.

@@ -45,7 +45,7 @@ pub(crate) async fn create(call: ApiRequest, body: TokenRequest) -> Result<Token
     }
 }
 
-/// Generates the text of a token. It names the cluster's authority, if there is one, so that the
+/// Generates the text of a token. It names the cluster's CA, if there is one, so that the
 /// new node shows the token only to managers of this cluster.
 fn generate_token(call: &ApiRequest) -> String {
     let mut rng = lock(&call.api.token_rng);

@@ -86,7 +86,7 @@ pub(crate) async fn of_cluster(api: &Api) -> ManagersHealthAnswer {
     }
 }
 
-/// The health of another manager. Needs no right there, so no key is passed on.
+/// The health of another manager. Needs no permission there, so no key is passed on.
 async fn ask(api: &Api, address: &str) -> Result<HealthAnswer, String> {
     let asked = api.clock.timeout(TIMEOUT, request_health(api, address));
     let body = asked

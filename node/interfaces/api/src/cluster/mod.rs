@@ -46,7 +46,7 @@ pub(crate) async fn show(call: ApiRequest) -> Result<ClusterAnswer, Error> {
 pub(crate) async fn discover(call: ApiRequest) -> Result<Discovery, Error> {
     let (cluster, _) = call.cluster().await?;
     let status = call.api.handle.status();
-    let authority = cluster.access.usable_authority();
+    let authority = cluster.access.usable_ca();
     let settled = authority.filter(|record| record.previous.is_none());
     Ok(Discovery {
         cluster_id: status.cluster_id,

@@ -1,12 +1,12 @@
 //! Limits the requests that this manager serves, with the machines that protect services
 //! ([`proxy::admission`]). Off by default.
 //!
-//! The operation decides about the class of a request. The limits apply after the check of rights,
-//! so a stranger can neither use them up nor choose a class.
+//! The operation decides about the class of a request. The limits apply after the check of
+//! permissions, so a stranger can neither use them up nor choose a class.
 
 use crate::access;
 use crate::server::request::ApiRequest;
-use api_types::operation::{Class as Kind, ExtraRight};
+use api_types::operation::{Class as Kind, ExtraPermission};
 use api_types::operations::Id;
 use api_types::{Role, Route};
 use base::config::Limits;
@@ -58,7 +58,7 @@ pub(crate) async fn admit(call: &ApiRequest) -> Result<Option<Admitted>, Error> 
         error.retry_after_s = Some(RETRY_AFTER_S);
         return Err(error.hint("retry later; the settings are `limits.requests_*`"));
     };
-    // The caller may have lost its rights while the request waited.
+    // The caller may have lost its permissions while the request waited.
     access::check_again(call)?;
     Ok((!mostly_waits(route)).then_some(admitted))
 }
@@ -69,7 +69,7 @@ fn is_critical(route: &Route) -> bool {
     // Workers' messages, and health.
     matches!(route.role, Role::Worker | Role::Anyone)
         // The other site, whose requests renew the lease of the primary.
-        || route.extra_right == Some(ExtraRight::Replicate)
+        || route.extra_permission == Some(ExtraPermission::Replicate)
         || matches!(route.id, Id::KeepLease | Id::ShowMetrics)
         || matches!(route.id, Id::ShowCluster | Id::ShowManagersHealth | Id::ShowSite)
         // Members, failovers, drains, keys.

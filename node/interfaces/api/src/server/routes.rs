@@ -155,7 +155,7 @@ async fn handle_request(
 /// Counts a request for keys or records, and whether it has failed because of the cluster.
 fn count_outcome(api: &Api, route: &Route, error: Option<&Error>) {
     let kind = match route.kind {
-        Some(identity::rights::Kind::Key) => RequestKind::Keys,
+        Some(identity::permissions::Kind::Key) => RequestKind::Keys,
         _ if route.id == Id::ProduceRecords => RequestKind::Records,
         _ => return,
     };
@@ -186,7 +186,7 @@ async fn serve(call: ApiRequest, uri: &Uri) -> Result<Response, Error> {
     }
     if overload::is_low(route) {
         call.reserve(memory::LONG_READ_BYTES).await?;
-        // The caller may have lost its rights while the request waited.
+        // The caller may have lost its permissions while the request waited.
         access::check_again(&call)?;
     }
     let api = Arc::clone(&call.api);
@@ -209,7 +209,7 @@ async fn serve(call: ApiRequest, uri: &Uri) -> Result<Response, Error> {
     })
 }
 
-/// Ends a stream as soon as its caller loses the rights for it.
+/// Ends a stream as soon as its caller loses the permissions for it.
 fn check_while_streaming(response: Response, call: ApiRequest) -> Response {
     let (head, body) = response.into_parts();
     let open = Some((body.into_data_stream(), call));

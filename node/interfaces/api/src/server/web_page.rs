@@ -1,5 +1,5 @@
-//! Serves the files of the web page ([`web`]). They need no right: the page sends the API key of
-//! its user with each request to the API.
+//! Serves the files of the web page ([`web`]). They need no permission: the page sends the API key
+//! of its user with each request to the API.
 
 use crate::Api;
 use crate::server::reply::content_response;

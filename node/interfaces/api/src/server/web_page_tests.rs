@@ -17,7 +17,7 @@ async fn ask(world: &TestServer, request_line: &str, headers: &str) -> String {
 const HOST: &str = "host: 10.0.0.1:8001\r\n";
 
 #[tokio::test]
-async fn page_needs_no_right_but_its_requests_do() {
+async fn page_needs_no_permission_but_its_requests_do() {
     let world = TestServer::new().await;
     world.cluster(|cluster| Arc::make_mut(&mut cluster.access.settings).mode = AuthMode::Required);
     for asset in web::ASSETS {

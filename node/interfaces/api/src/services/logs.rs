@@ -40,7 +40,7 @@ pub(crate) struct WorkerRequest {
 /// The clusters to which a worker may belong that gets a request.
 pub(crate) enum Clusters {
     Own,
-    /// Also these, which have the same authority. Only to list tasks before an adoption.
+    /// Also these, which have the same CA. Only to list tasks before an adoption.
     Former(BTreeSet<ClusterId>),
 }
 
@@ -197,7 +197,7 @@ pub(crate) async fn exchange(
 }
 
 /// Connects to another node: with TLS if both have a certificate, and always if auth is `required`.
-/// No pool keeps these connections: each request checks the node by the current mode and authority.
+/// No pool keeps these connections: each request checks the node by the current mode and CA.
 pub(crate) async fn connect(
     api: &Api,
     node: Expected,
@@ -224,7 +224,7 @@ pub(crate) async fn connect(
     Connection::open(&env.net, &env.tasks, address).await
 }
 
-/// Connects to a node of another cluster with the same authority, as a manager of that cluster.
+/// Connects to a node of another cluster with the same CA, as a manager of that cluster.
 async fn connect_as(
     api: &Api,
     cluster: ClusterId,

@@ -38,7 +38,7 @@ use base::error::{Code, Error};
 use base::records::CommandResult;
 use base::types::{ServiceId, TaskId};
 use fleet::{Command, Fleet, PutCondition};
-use identity::rights::Kind;
+use identity::permissions::Kind;
 use scheduler::model::{Service, Task};
 use service::{Spec, State};
 use state::ClusterState;
@@ -100,7 +100,7 @@ pub(crate) async fn roll_back(call: ApiRequest) -> Result<Reply<ServiceWritten>,
     };
     let name = call.required(&SERVICE);
     let cluster = call.newest_cluster().await?;
-    // The rights were checked for the versions in an older state.
+    // The permissions were checked for the versions in an older state.
     crate::access::check_again(&call)?;
     let service = find(&cluster, &name)?;
     let Some(earlier) = cluster.fleet.specs.get(&(service.id, wanted)) else {

@@ -17,7 +17,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use fleet::secret::Secret;
 use fleet::{Command, Fleet};
-use identity::rights::Kind;
+use identity::permissions::Kind;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 

@@ -13,7 +13,7 @@ use tls::Expected;
 
 type ResponseOf<O> = <<O as Operation>::Response as api_types::operation::Response>::Value;
 
-/// Calls a read operation of another manager, with the rights of the caller.
+/// Calls a read operation of another manager, with the permissions of the caller.
 pub(crate) async fn ask<O: Operation>(
     call: &ApiRequest,
     manager: &Leader,

@@ -431,7 +431,7 @@ async fn manager_without_streams_says_how_to_turn_them_on() {
 }
 
 #[tokio::test]
-async fn rights_are_limited_to_topics_and_groups() {
+async fn permissions_are_limited_to_topics_and_groups() {
     let world = TestServer::with_streams().await;
     create_sample_streams(&world).await;
     let grants = [
@@ -481,10 +481,10 @@ async fn rights_are_limited_to_topics_and_groups() {
         let (status, text) = sending.await;
         match missing {
             "" => assert!(status < 300, "{method} {target}: {text}"),
-            right => {
+            permission => {
                 assert_eq!(status, 403, "{method} {target}: {text}");
                 assert!(
-                    text.contains(&format!("the permission `{right}`")),
+                    text.contains(&format!("the permission `{permission}`")),
                     "{text}"
                 );
             }

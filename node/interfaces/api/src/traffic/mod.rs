@@ -23,7 +23,7 @@ use base::types::ServiceId;
 use fleet::Fleet;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, stream};
-use identity::rights::Kind;
+use identity::permissions::Kind;
 use manager::calls::budgets::Budgets;
 use manager::calls::cascade::{CallMap, has_errors};
 use manager::calls::ramps::{self, Workers};

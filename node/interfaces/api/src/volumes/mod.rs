@@ -22,7 +22,7 @@ use base::types::TaskId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use fleet::{Command, Fleet};
-use identity::rights::Kind;
+use identity::permissions::Kind;
 use scheduler::model::{Transfer, Volume};
 use worker_protocol::volume::{PART_BYTES_MAX, Read, Snapshot, Write};
 

@@ -95,9 +95,9 @@ pub(crate) fn is_proven(call: &ApiRequest, worker: WorkerId) -> bool {
     peer.is_some_and(|peer| holds(peer, own, worker) && peer.is_current(now_ms))
 }
 
-/// The current authority, by the entry that created it, if it has issued the valid certificate of
+/// The current CA, by the entry that created it, if it has issued the valid certificate of
 /// `worker` with which the request comes. Otherwise zero.
-pub(crate) fn proven_authority(call: &ApiRequest, worker: WorkerId) -> u64 {
+pub(crate) fn proven_ca(call: &ApiRequest, worker: WorkerId) -> u64 {
     let peer = call.connected.peer.as_ref();
     let Some(peer) = peer.filter(|_| is_proven(call, worker)) else {
         return 0;

@@ -17,7 +17,7 @@ use base::feature_level;
 use base::types::{NodeId, Role};
 use cluster_types::machine::{MachineChange, MachineUpdate};
 use identity::Needed;
-use identity::rights::Right;
+use identity::permissions::Permission;
 use manager_api::{MemberStatus, Status};
 use service::constraint::ROLE_LABEL;
 use state::{ClusterState, ControlCommand};
@@ -41,7 +41,7 @@ pub(crate) async fn remove(call: ApiRequest) -> Result<WriteHeader, Error> {
     let target = Target::read(&call).await?;
     if target.member().is_some() {
         // As for the removal of a member.
-        let checked = caller_grants(&call)?.check(&Needed::Right(Right::Tokens, b""));
+        let checked = caller_grants(&call)?.check(&Needed::Permission(Permission::Tokens, b""));
         checked.map_err(|missing| forbidden(&missing))?;
     }
     let removal = target.removal(call.flag(&FORCE), call.flag(&LOSE_RECORDS))?;
@@ -69,7 +69,7 @@ pub(crate) async fn sync(call: ApiRequest, body: SyncRequest) -> Result<SyncAnsw
             authority: None,
         });
     }
-    let authority = cluster.access.usable_authority();
+    let authority = cluster.access.usable_ca();
     let settled = authority.filter(|record| record.previous.is_none());
     Ok(SyncAnswer {
         machine,

@@ -9,7 +9,7 @@ pub(crate) mod nodes;
 pub(crate) mod uploads;
 
 use crate::server::request::{ApiRequest, invalid};
-use crate::workers::access::{check_incarnation, proven_authority};
+use crate::workers::access::{check_incarnation, proven_ca};
 use crate::workers::address::{
     check_address, check_replacement, check_role_label, confirm_address,
 };
@@ -86,7 +86,7 @@ pub(crate) async fn heartbeat(
 ) -> Result<worker_protocol::Reply, Error> {
     check_cluster(&call)?;
     let body = HeartbeatCall {
-        authority: proven_authority(&call, body.worker),
+        authority: proven_ca(&call, body.worker),
         ..body
     };
     forward_to_leader(call, worker_protocol::Call::Heartbeat(body)).await

@@ -1,5 +1,5 @@
 //! `api-key` and `cluster auth`: API keys with their tokens and certificates, and whether
-//! requests need rights.
+//! requests need permissions.
 
 pub mod args;
 
@@ -325,7 +325,7 @@ pub(crate) async fn rotate_keys(finish: bool, remote: &Remote) -> Result<Command
     Ok(CommandOutput::new(json, text))
 }
 
-/// Who has access as soon as requests need rights.
+/// Who has access as soon as requests need permissions.
 async fn existing_access(remote: &Remote) -> Result<String, Error> {
     let (keys, _) = remote.call(Call::<ListApiKeys>::new()).await?;
     let (tokens, _) = remote.call(Call::<ListTokens>::new()).await?;

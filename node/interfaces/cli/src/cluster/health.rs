@@ -119,7 +119,8 @@ async fn check_all(remote: &Remote) -> Findings {
     );
     let found: Vec<ManagerHealth> = checked.iter().map(|member| member.found.clone()).collect();
     let mut problems = conditions::of_managers(&found);
-    // Without the right to read names, the newest manager tells how many objects have problems.
+    // Without the permission to read names, the newest manager tells how many objects have
+    // problems.
     let answers = found.iter().filter_map(|manager| manager.health.as_ref());
     let newest = answers.max_by_key(|health| health.applied_index);
     let of_cluster = of_cluster.or_else(|| Some(newest?.conditions.clone()));

@@ -736,12 +736,12 @@ async fn secret_value_is_read_from_its_source_and_never_printed() {
 }
 
 #[tokio::test]
-async fn a_key_with_all_rights_may_replicate_and_exec() {
+async fn a_key_with_all_permissions_may_replicate_and_exec() {
     let fake = TestTerminal::new(|_| refused(&Error::new(Code::Forbidden, "no"))).await;
     fake.run("api-key create ann --all").await;
     let body: Value = serde_json::from_str(&fake.requests.lock().unwrap()[0].body).unwrap();
-    for right in ["admin", "replicate", "exec"] {
+    for permission in ["admin", "replicate", "exec"] {
         let grants = body["grants"].as_array().unwrap();
-        assert!(grants.contains(&json!(right)), "{right}: {body}");
+        assert!(grants.contains(&json!(permission)), "{permission}: {body}");
     }
 }

@@ -452,7 +452,7 @@ impl Run<'_> {
         for name in secrets {
             let call = Call::<ShowSecret>::new().with(&SECRET, name.clone());
             match self.remote.send(call).await {
-                // Using a secret needs no right to list it.
+                // Using a secret needs no permission to list it.
                 Err(error) if error.code != Code::Forbidden => return Err(error.into()),
                 _ => {}
             }

@@ -90,7 +90,7 @@ pub(crate) async fn resolve(
 /// Removes the secrets that no service needs, not even for a rollback. Returns their names.
 pub(crate) async fn remove_unused(stack: &str, remote: &Remote) -> Result<Vec<String>, Error> {
     let stored = match list(stack, remote).await {
-        // A stack without files needs no rights for secrets.
+        // A stack without files needs no permissions for secrets.
         Err(Error::Remote(error)) if error.code == Code::Forbidden => Vec::new(),
         stored => stored?,
     };

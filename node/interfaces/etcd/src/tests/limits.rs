@@ -16,8 +16,8 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 
 /// Requires authentication. Returns the text of the only key, which has this right.
-fn require_key(server: &TestServer, right: &str) -> Option<String> {
-    let grants = Grants::parse([right]).unwrap();
+fn require_key(server: &TestServer, permission: &str) -> Option<String> {
+    let grants = Grants::parse([permission]).unwrap();
     let mut rng = rt::Rngs::from_seed([9; 32]).stream("test");
     let user = "shop".parse().unwrap();
     let (text, key) = ApiKey::create(user, grants, &Grants::all(), None, 0, &mut rng).unwrap();

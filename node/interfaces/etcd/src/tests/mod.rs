@@ -274,7 +274,7 @@ async fn unknown_leases_have_no_time_left() {
 }
 
 #[tokio::test]
-async fn a_cluster_that_requires_authentication_accepts_only_keys_with_the_right() {
+async fn a_cluster_that_requires_authentication_accepts_only_keys_with_the_permission() {
     let server = TestServer::new().await;
     let grants = Grants::parse(["read:key/shop/"]).unwrap();
     let mut rng = rt::Rngs::from_seed([9; 32]).stream("test");

@@ -59,7 +59,7 @@ macro_rules! cluster_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
         Node, Admin, [], [];
     /// Adds a member as a learner, which has no vote.
     AddMember: POST "/v1/cluster/members" (Json<MemberRequest>) -> Created<MemberAnswer>,
-        Write, Admin + AllRights, [], [Conflict];
+        Write, Admin + AllPermissions, [], [Conflict];
     /// Removes a member from the cluster. Its partition replicas first move to other managers. If
     /// that takes longer than the timeout, the response is a `conflict` error with `retryable` set.
     RemoveMember: DELETE "/v1/cluster/members/{id}" -> Json<MemberAnswer>,

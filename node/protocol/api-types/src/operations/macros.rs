@@ -31,7 +31,7 @@ macro_rules! operations {
     ($(
         $(#[doc = $summary:literal])+
         $name:ident: $method:ident $path:literal $(($request:ty))? -> $response:ty,
-            $class:ident, $role:ident $(($kind:ident))? $(+ $right:ident)?,
+            $class:ident, $role:ident $(($kind:ident))? $(+ $permission:ident)?,
             [$($param:ident),*], [$($error:ident),*];
     )*) => {
         /// Identifies an operation.
@@ -62,7 +62,7 @@ macro_rules! operations {
                 class: Class::$class,
                 role: Role::$role,
                 kind: first!($(Some(Kind::$kind),)? None),
-                extra_right: first!($(Some(ExtraRight::$right),)? None),
+                extra_permission: first!($(Some(ExtraPermission::$permission),)? None),
                 own_params: &[$($param.info),*],
                 own_errors: &[$(Code::$error),*],
                 request: <request_type!($($request)?) as Request>::KIND,

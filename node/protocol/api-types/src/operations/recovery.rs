@@ -9,19 +9,19 @@ macro_rules! recovery_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
         Read, Read, [], [];
     /// Sets the public recovery key, with which backups encrypt the cluster's encryption keys.
     SetRecoveryKey: PUT "/v1/backup/key" (Json<RecoveryKeyRequest>) -> Json<WriteHeader>,
-        Write, Admin + AllRights, [], [];
+        Write, Admin + AllPermissions, [], [];
     /// Sets the backup schedule, after the managers have checked its storage.
     SetBackupSchedule: PUT "/v1/backup/schedule" (Json<BackupScheduleRequest>) -> Json<WriteHeader>,
-        Write, Admin + AllRights, [], [Conflict, TooStale];
+        Write, Admin + AllPermissions, [], [Conflict, TooStale];
     /// Starts a scheduled backup now, or after the current one.
     RunBackupSchedule: POST "/v1/backup/schedule/run" -> Json<WriteHeader>,
         Write, Admin, [], [Conflict];
     /// Removes the backup schedule and clears recorded failures. Stored backups are kept.
     RemoveBackupSchedule: DELETE "/v1/backup/schedule" -> Json<WriteHeader>,
-        Write, Admin + AllRights, [], [Conflict];
+        Write, Admin + AllPermissions, [], [Conflict];
     /// Used between managers: checks that this manager can use a schedule's storage.
     CheckBackupStorage: POST "/v1/backup/storage" (Json<StorageCheckRequest>) -> Json<StorageChecked>,
-        Read, Admin + AllRights, [], [Conflict];
+        Read, Admin + AllPermissions, [], [Conflict];
     /// Reports the result of a manual backup to the cluster.
     ReportBackup: POST "/v1/backup/result" (Json<BackupReport>) -> Json<WriteHeader>,
         Write, Admin, [], [Conflict];
@@ -79,10 +79,10 @@ macro_rules! recovery_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
         Read, Read, [], [];
     /// Makes this cluster one site of a pair. The other site needs the same request.
     PairSite: PUT "/v1/site" (Json<PairRequest>) -> Json<WriteHeader>,
-        Write, Admin + AllRights, [], [Conflict];
+        Write, Admin + AllPermissions, [], [Conflict];
     /// Unpairs this site. It then accepts writes and runs tasks, regardless of the other site.
     RemoveSite: DELETE "/v1/site" -> Json<WriteHeader>,
-        Write, Admin + AllRights, [], [Conflict];
+        Write, Admin + AllPermissions, [], [Conflict];
     /// Starts a failover to this standby. `GET /v1/site` shows its result.
     PromoteSite: POST "/v1/site/failover" (Optional<Promotion>) -> Json<WriteHeader>,
         Write, Admin, [], [Conflict];
@@ -91,7 +91,7 @@ macro_rules! recovery_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
         Write, Admin, [], [Conflict];
     /// Replaces the keys of this standby with those of a backup, page by page.
     SeedSite: POST "/v1/site/seed" (Json<crate::site::SeedRequest>) -> Json<WriteHeader>,
-        Write, Admin + AllRights, [], [Conflict];
+        Write, Admin + AllPermissions, [], [Conflict];
     /// Returns which services of this standby are prepared or warm. Queries the workers.
     ListSiteServices: GET "/v1/site/services" -> Json<crate::site::SiteServicesAnswer>,
         Read, Read, [], [];

@@ -154,7 +154,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
         Write, Admin, [NODE], [NotFound, Conflict];
     /// Starts promoting a machine to a manager. Its nodes show the progress.
     PromoteMachine: POST "/v1/machines/{name}/promote" -> Json<WriteHeader>,
-        Write, Admin + AllRights, [NODE], [NotFound, Conflict];
+        Write, Admin + AllPermissions, [NODE], [NotFound, Conflict];
     /// Starts removing the manager from a machine. Its worker keeps running.
     DemoteMachine: POST "/v1/machines/{name}/demote" -> Json<WriteHeader>,
         Write, Admin + Tokens, [NODE, LOSE_RECORDS], [NotFound, Conflict];
@@ -260,11 +260,11 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Sets whether requests need permissions. Unauthorized requests are logged if the mode is
     /// `warn`, and rejected if it is `required`.
     SetAuth: PUT "/v1/auth" (Json<AuthRequest>) -> Json<WriteHeader>,
-        Write, Admin + AllRights, [], [Conflict];
+        Write, Admin + AllPermissions, [], [Conflict];
     /// Rotates the CA and the key that encrypts secrets, without downtime. Nodes get new
     /// certificates within minutes.
     RotateKeys: POST "/v1/auth/rotate" (Optional<KeysRequest>) -> Json<WriteHeader>,
-        Write, Admin + AllRights, [], [Conflict];
+        Write, Admin + AllPermissions, [], [Conflict];
     /// Returns a short-lived JSON Web Token with the permissions of the caller's API key. Any API
     /// key may request one.
     IssueSignedToken: POST "/v1/auth/token" (Optional<SignedTokenRequest>) -> Json<SignedTokenIssued>,

@@ -46,7 +46,7 @@ fn collection(route: &Route) -> &str {
 
 /// So that a new row does not forget the kind or the permission of the rows next to it.
 #[test]
-fn operations_on_one_collection_need_the_same_rights() {
+fn operations_on_one_collection_need_the_same_permissions() {
     let changes_access = |route: &&Route| {
         route.role == Role::Admin && route.class.is_write() && !route.has(&FORCE.info)
     };
@@ -62,7 +62,9 @@ fn operations_on_one_collection_need_the_same_rights() {
         if changes_access(&route) {
             let mut others = others.filter(changes_access);
             assert!(
-                others.all(|other| other.extra_right.is_some() == route.extra_right.is_some()),
+                others
+                    .all(|other| other.extra_permission.is_some()
+                        == route.extra_permission.is_some()),
                 "{}",
                 route.name
             );
@@ -71,7 +73,7 @@ fn operations_on_one_collection_need_the_same_rights() {
 }
 
 #[test]
-fn writes_of_a_specification_need_the_rights_of_its_tasks() {
+fn writes_of_a_specification_need_the_permissions_of_its_tasks() {
     let mut checked = 0;
     for route in ROUTES.iter().filter(|route| route.class.is_write()) {
         let (RequestKind::Json(schema_of) | RequestKind::OptionalJson(schema_of)) = route.request
@@ -81,7 +83,12 @@ fn writes_of_a_specification_need_the_rights_of_its_tasks() {
         let mut schemas = SchemaGenerator::default();
         schema_of(&mut schemas);
         if schemas.definitions().contains_key("Spec") {
-            assert_eq!(route.extra_right, Some(ExtraRight::Spec), "{}", route.name);
+            assert_eq!(
+                route.extra_permission,
+                Some(ExtraPermission::Spec),
+                "{}",
+                route.name
+            );
             checked += 1;
         }
     }
@@ -89,13 +96,13 @@ fn writes_of_a_specification_need_the_rights_of_its_tasks() {
 }
 
 #[test]
-fn forced_requests_need_a_right() {
+fn forced_requests_need_a_permission() {
     let forced = ROUTES.iter().filter(|route| route.has(&FORCE.info));
-    let rights: Vec<_> = forced.map(|route| route.extra_right).collect();
-    assert!(!rights.is_empty());
+    let permissions: Vec<_> = forced.map(|route| route.extra_permission).collect();
+    assert!(!permissions.is_empty());
     assert!(
-        rights
+        permissions
             .iter()
-            .all(|right| *right == Some(ExtraRight::ForcedRemoval))
+            .all(|permission| *permission == Some(ExtraPermission::ForcedRemoval))
     );
 }

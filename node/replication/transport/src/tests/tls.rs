@@ -7,7 +7,7 @@
 use super::*;
 use crate::wire::{Join, Reason};
 use ::identity::{
-    Authority, AuthorityRecord, Credentials, Identity as Holder, PrivateKey, SigningRequest,
+    CaRecord, CertificateAuthority, Credentials, Identity as Holder, PrivateKey, SigningRequest,
     Subject,
 };
 use base::types::WorkerId;
@@ -24,23 +24,23 @@ impl Issuer for TestIssuer {
     }
 }
 
-/// The authority of the test cluster.
-struct TestAuthority {
-    authority: Authority,
-    record: AuthorityRecord,
+/// The CA of the test cluster.
+struct TestCa {
+    authority: CertificateAuthority,
+    record: CaRecord,
     rng: ChaCha8Rng,
 }
 
-impl TestAuthority {
+impl TestCa {
     fn new() -> Self {
         Self::with_seed(3)
     }
 
     fn with_seed(seed: u8) -> Self {
         let mut rng = Rngs::from_seed([seed; 32]).stream("test");
-        let authority = Authority::new(PrivateKey::generate(&mut rng));
+        let authority = CertificateAuthority::new(PrivateKey::generate(&mut rng));
         let record = authority.seal(&DataKey::generate(&mut rng), &mut rng);
-        TestAuthority {
+        TestCa {
             authority,
             record,
             rng,
@@ -120,7 +120,7 @@ async fn reaches(one: &Node, two: &mut Node) -> bool {
 #[tokio::test]
 async fn required_accepts_members_with_their_own_certificate_only() {
     let net = TestNet::default();
-    let mut authority = TestAuthority::new();
+    let mut authority = TestCa::new();
     let mut one = start(&net, 1, knobs(), 64).await;
     let mut two = start(&net, 2, knobs(), 64).await;
     authority.install(&two, Subject::Manager(NodeId(2)));
@@ -146,7 +146,7 @@ async fn required_accepts_members_with_their_own_certificate_only() {
 #[tokio::test]
 async fn cluster_moves_to_tls_without_an_interruption() {
     let net = TestNet::default();
-    let mut authority = TestAuthority::new();
+    let mut authority = TestCa::new();
     let one = start(&net, 1, knobs(), 64).await;
     let mut two = start(&net, 2, knobs(), 64).await;
     require_certificates(&one, false);
@@ -170,7 +170,7 @@ async fn cluster_moves_to_tls_without_an_interruption() {
 #[tokio::test]
 async fn starting_node_with_a_certificate_requires_them() {
     let net = TestNet::default();
-    let mut authority = TestAuthority::new();
+    let mut authority = TestCa::new();
     let mut one = start(&net, 1, knobs(), 64).await;
     let mut two = start(&net, 2, knobs(), 64).await;
     authority.install(&two, Subject::Manager(NodeId(2)));
@@ -194,7 +194,7 @@ async fn required_refuses_join_tokens_on_connections_without_tls() {
     assert!(refused.message.contains("requires TLS"), "{refused}");
 }
 
-/// Node 2 has lost its disk. It waits, or has created a cluster with another authority.
+/// Node 2 has lost its disk. It waits, or has created a cluster with another CA.
 #[tokio::test]
 async fn a_node_that_a_member_cannot_verify_learns_who_calls_it() {
     for has_cluster in [false, true] {
@@ -206,7 +206,7 @@ async fn a_node_that_a_member_cannot_verify_learns_who_calls_it() {
         let on = Net::new(net.clone());
         let one = start_as(on, &address(1), 1, patient_knobs(), 64, advertise).await;
         let two = start(&net, 2, patient_knobs(), 64).await;
-        TestAuthority::new().install(&one, Subject::Manager(NodeId(1)));
+        TestCa::new().install(&one, Subject::Manager(NodeId(1)));
         require_certificates(&one, true);
         two.policy.reset();
         if has_cluster {
@@ -214,7 +214,7 @@ async fn a_node_that_a_member_cannot_verify_learns_who_calls_it() {
                 cluster_id: ClusterId(0xdef),
                 ..identity(1, 99)
             });
-            TestAuthority::with_seed(4).install(&two, Subject::Manager(NodeId(1)));
+            TestCa::with_seed(4).install(&two, Subject::Manager(NodeId(1)));
             require_certificates(&two, true);
         }
         call_two(&one);

@@ -206,7 +206,7 @@ pub struct Join {
     /// Highest feature level that the sender reads.
     #[prost(uint32, tag = "7")]
     pub level_max: u32,
-    /// Request for a certificate, in DER; empty if the token names no authority.
+    /// Request for a certificate, in DER; empty if the token names no CA.
     #[prost(bytes = "bytes", tag = "8")]
     pub signing_request: Bytes,
 }
@@ -250,7 +250,7 @@ pub struct Joined {
     /// Names of the founding members.
     #[prost(string, repeated, tag = "5")]
     pub created_by: Vec<String>,
-    /// The new member's certificate and the authorities of the cluster, in PEM; empty if the
+    /// The new member's certificate and the CAs of the cluster, in PEM; empty if the
     /// [`Join`] requested none.
     #[prost(string, tag = "6")]
     pub certificate: String,

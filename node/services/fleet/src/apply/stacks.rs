@@ -11,7 +11,7 @@ use access::Access;
 use base::error::Refusal;
 use base::feature_level;
 use base::records::{EntryContext, Refused, refuse};
-use identity::rights::{Kind, OwnedObject};
+use identity::permissions::{Kind, OwnedObject};
 use scheduler::model::Volume;
 use service::spec::Mount;
 use service::{Spec, check, networks};

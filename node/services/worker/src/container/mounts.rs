@@ -89,7 +89,7 @@ pub(super) fn add(mounts: &mut Vec<Value>, spec: &Spec, secrets: &Path) {
     });
 }
 
-/// Checks that the worker's paths exist and lead nowhere else: rights are given by path.
+/// Checks that the worker's paths exist and lead nowhere else: permissions are given by path.
 /// `dir` is the worker's directory.
 pub(super) fn prepare_binds(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorError> {
     for bind in &assignment.spec.container.binds {

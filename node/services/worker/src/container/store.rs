@@ -270,7 +270,7 @@ impl Store {
     ) -> Result<(), ExecutorError> {
         let source = Source::parse(image)?;
         if let Source::RootFs(path) | Source::Layout(path, _) = &source {
-            // Rights are given by path.
+            // Permissions are given by path.
             let (action, path) = (format!("read {image}"), path.clone());
             on_io_thread(&self.io_thread, move || check_no_link(&action, &path)).await?;
         }

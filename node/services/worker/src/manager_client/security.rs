@@ -1,14 +1,14 @@
 //! The worker's certificate, and what it needs for connections with managers.
 //!
-//! A new worker verifies managers by its join token, which names the cluster's authority. Each
+//! A new worker verifies managers by its join token, which names the cluster's CA. Each
 //! registration contains a signing request, and managers answer with a certificate. From then on
 //! the worker proves who it is with the certificate, and accepts only managers of its cluster. When
 //! the certificate is half out of date, the worker registers again. An expired one still allows
 //! that.
 //!
-//! A worker learns of a new authority with its assignments, and registers again to get a
+//! A worker learns of a new CA with its assignments, and registers again to get a
 //! certificate. Its tasks do not notice. From then on its join token proves nothing: it names an
-//! authority whose key may be in the wrong hands.
+//! CA whose key may be in the wrong hands.
 
 use crate::disk::Disk;
 use access::{AuthMode, token_hash};
@@ -42,12 +42,12 @@ struct Shared {
     disk: Disk,
     tls: Tls,
     tunnel_auth: watch::Sender<Auth>,
-    token: Option<TokenAuthority>,
+    token: Option<TokenCa>,
     state: Mutex<State>,
 }
 
-/// The authority in the join token.
-struct TokenAuthority {
+/// The CA in the join token.
+struct TokenCa {
     authority: Fingerprint,
     /// Hash of the token.
     hash: String,
@@ -60,11 +60,11 @@ struct State {
     renewal_ms: Option<u64>,
     /// From when on the certificate is valid, milliseconds since the Unix epoch.
     valid_from_ms: u64,
-    /// The authorities that the cluster accepts, as a manager has told. None: it has none.
+    /// The CAs that the cluster accepts, as a manager has told. None: it has none.
     authority: Option<String>,
-    /// The authorities that this worker accepts.
+    /// The CAs that this worker accepts.
     trust: Option<TrustBundle>,
-    /// Whether the authority in the join token was replaced.
+    /// Whether the CA in the join token was replaced.
     is_token_old: bool,
     /// The auth mode of the cluster; none until a manager has told it.
     mode: Option<AuthMode>,
@@ -85,7 +85,7 @@ impl Security {
         let token = token.and_then(|text| {
             let authority = text.parse::<JoinToken>().ok()?.authority()?;
             let hash = token_hash(text);
-            Some(TokenAuthority { authority, hash })
+            Some(TokenCa { authority, hash })
         });
         let is_token_old = match (&token, disk.old_tokens().await) {
             (None, _) => false,
@@ -141,7 +141,7 @@ impl Security {
         });
     }
 
-    /// Until a manager has told the auth mode, a worker that knows an authority insists on TLS.
+    /// Until a manager has told the auth mode, a worker that knows a CA insists on TLS.
     pub(crate) fn tunnel_auth(&self) -> watch::Receiver<Auth> {
         self.0.tunnel_auth.subscribe()
     }
@@ -161,11 +161,11 @@ impl Security {
                     .to_owned(),
             );
         }
-        // The token may be for another authority than the certificate: that of a new cluster.
+        // The token may be for another CA than the certificate: that of a new cluster.
         let token = self.0.token.as_ref().filter(|_| !is_token_old);
         let authorities = [
             has_certificate.then_some(Expected::AnyManager),
-            token.map(|token| Expected::Authority(token.authority)),
+            token.map(|token| Expected::Ca(token.authority)),
         ];
         let mut refused = None;
         for expected in authorities.into_iter().flatten() {
@@ -184,7 +184,7 @@ impl Security {
                     checked.map_err(|error| format!("{error}, by the clock of this worker"))?;
                     return Connection::over(stream, tasks).await;
                 }
-                Err(error @ tls::Error::Rejected(Rejection::UnknownAuthority)) => {
+                Err(error @ tls::Error::Rejected(Rejection::UnknownCa)) => {
                     refused.get_or_insert(error.to_string());
                 }
                 Err(error) => return Err(error.to_string()),
@@ -197,7 +197,7 @@ impl Security {
     }
 
     /// Whether the token names the CA of `manager`, of which this worker has no certificate.
-    fn is_for_missed_rotation(&self, token: &TokenAuthority, manager: &Peer) -> bool {
+    fn is_for_missed_rotation(&self, token: &TokenCa, manager: &Peer) -> bool {
         let state = lock(&self.0.state);
         let mut roots = state.trust.iter().flat_map(TrustBundle::roots);
         roots.all(|root| root.fingerprint() != token.authority)
@@ -252,7 +252,7 @@ impl Security {
         })
     }
 
-    /// Makes a private key and the request for its certificate, if the cluster has an authority.
+    /// Makes a private key and the request for its certificate, if the cluster has a CA.
     /// The registration may give the worker another id, so it always needs a new certificate.
     pub(crate) fn request_certificate(&self) -> Option<PendingCertificate> {
         let mut state = lock(&self.0.state);
@@ -297,7 +297,7 @@ impl Security {
         self.install(&credentials);
     }
 
-    /// Stops to trust the authority in the join token if the cluster has replaced it by those in
+    /// Stops to trust the CA in the join token if the cluster has replaced it by those in
     /// `trust`. The same token must not bring it back after a restart.
     async fn give_up_token(&self, trust: &TrustBundle) -> Result<(), crate::disk::Error> {
         let Some(token) = &self.0.token else {
@@ -332,8 +332,8 @@ impl Security {
     }
 
     /// Checks whether a caller may read what tasks print. While auth is `required`, only managers
-    /// may, which check the rights of people. A worker that has not heard from a manager yet acts
-    /// as if it were, if it has a certificate.
+    /// may, which check the permissions of people. A worker that has not heard from a manager yet
+    /// acts as if it were, if it has a certificate.
     pub(crate) fn check_reader(&self, peer: Option<&Peer>) -> Result<(), Error> {
         let mode = lock(&self.0.state).mode;
         let is_open = match mode {

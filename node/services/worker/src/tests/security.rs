@@ -7,11 +7,11 @@
 use crate::disk::Disk;
 use crate::manager_client::security::Security;
 use base::types::{ClusterId, NodeId, WorkerId};
-use identity::authority::USER_LIFETIME;
+use identity::ca::USER_LIFETIME;
 use identity::credentials::answer_pem;
 use identity::{
-    Authority, AuthorityRecord, Certificate, Credentials, Identity, JoinToken, Peer, PrivateKey,
-    SigningRequest, Subject, request,
+    CaRecord, Certificate, CertificateAuthority, Credentials, Identity, JoinToken, Peer,
+    PrivateKey, SigningRequest, Subject, request,
 };
 use rand_chacha::ChaCha8Rng;
 use rt::{Env, TaskGroup, real};
@@ -24,12 +24,12 @@ const CLUSTER: ClusterId = ClusterId(1);
 const WORKER: WorkerId = WorkerId(7);
 const HOUR_MS: i64 = 3_600_000;
 
-/// The authority of a cluster, whose managers have clocks that differ from that of the worker.
+/// The CA of a cluster, whose managers have clocks that differ from that of the worker.
 struct Cluster {
     env: Env,
     tasks: TaskGroup,
     data_key: DataKey,
-    record: AuthorityRecord,
+    record: CaRecord,
     rng: ChaCha8Rng,
     /// By how much the clocks of the managers are ahead, milliseconds.
     ahead_ms: i64,
@@ -40,7 +40,8 @@ impl Cluster {
         let env = real::env("test").unwrap();
         let mut rng = env.rngs.stream("test authority");
         let data_key = DataKey::generate(&mut rng);
-        let record = Authority::new(PrivateKey::generate(&mut rng)).seal(&data_key, &mut rng);
+        let record =
+            CertificateAuthority::new(PrivateKey::generate(&mut rng)).seal(&data_key, &mut rng);
         Cluster {
             env,
             tasks: TaskGroup::default(),

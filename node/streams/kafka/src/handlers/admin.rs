@@ -6,7 +6,7 @@ use crate::messages::admin::*;
 use crate::request::Header;
 use crate::server::Context;
 use futures::StreamExt;
-use identity::rights::{Kind, Role};
+use identity::permissions::{Kind, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
 use stream::topics::{Refusal, SETTINGS, SettingInfo, TopicId, ValueType, items, refuse};

@@ -8,7 +8,7 @@ use crate::messages::cluster::*;
 use crate::request::{Header, versions};
 use crate::server::Context;
 use futures::StreamExt;
-use identity::rights::Kind;
+use identity::permissions::Kind;
 use std::collections::BTreeSet;
 use stream::ErrorCode;
 use stream::topics::TopicId;
@@ -132,8 +132,8 @@ fn wanted_names(
     distinct(names, String::clone)
 }
 
-/// Creates a topic that the caller does not see. Without the right to read it, the answer is the
-/// same whether it exists or not.
+/// Creates a topic that the caller does not see. Without the permission to read it, the answer is
+/// the same whether it exists or not.
 async fn create(
     context: &Context,
     header: &Header,

@@ -6,7 +6,7 @@ use super::pattern::Pattern;
 use crate::messages::consumers::*;
 use crate::request::Header;
 use crate::server::Context;
-use identity::rights::Kind::{Group, Topic};
+use identity::permissions::Kind::{Group, Topic};
 use stream::ErrorCode;
 use stream::group::Sender;
 use stream::group::consumer::{Assigned, ConsumerGroup, Heartbeat, INTERVAL_MS, JOIN, PartitionId};

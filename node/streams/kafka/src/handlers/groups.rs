@@ -6,7 +6,7 @@ use crate::messages::groups::*;
 use crate::request::Header;
 use crate::server::Context;
 use bytes::Bytes;
-use identity::rights::Kind::Group;
+use identity::permissions::Kind::Group;
 use std::collections::BTreeSet;
 use stream::ErrorCode;
 use stream::group::{Answer, Join, Sender};

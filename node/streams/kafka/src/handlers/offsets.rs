@@ -4,7 +4,7 @@ use super::{code, distinct, distinct_partitions, partition_counts, place};
 use crate::messages::groups::*;
 use crate::request::Header;
 use crate::server::Context;
-use identity::rights::Kind::{Group, Topic};
+use identity::permissions::Kind::{Group, Topic};
 use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
 use stream::group::Sender;

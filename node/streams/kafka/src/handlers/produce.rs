@@ -17,7 +17,7 @@ use crate::server::{Context, PIPELINED_BYTES_MAX};
 use crate::wire::Wire;
 use bytes::{Bytes, BytesMut};
 use futures::future::join_all;
-use identity::rights::Kind;
+use identity::permissions::Kind;
 use rt::Instant;
 use rt::budget::{Account, Purpose, Reservation};
 use rt::net::BoxFuture;

@@ -5,7 +5,7 @@ use super::{code, distinct, distinct_partitions, place};
 use crate::messages::transactions::*;
 use crate::request::Header;
 use crate::server::Context;
-use identity::rights::Kind::{Topic, Transaction};
+use identity::permissions::Kind::{Topic, Transaction};
 use std::collections::BTreeSet;
 use stream::ErrorCode;
 use stream::transactions::{STATES, TransactionInfo};

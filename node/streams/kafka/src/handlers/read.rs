@@ -8,7 +8,7 @@ use crate::request::Header;
 use crate::server::Context;
 use access::Quota;
 use bytes::Bytes;
-use identity::rights::Kind::Topic;
+use identity::permissions::Kind::Topic;
 use rt::Instant;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use crate::broker::{Move, Replicas};
 use crate::messages::replicas::*;
 use crate::request::Header;
 use crate::server::Context;
-use identity::rights::Kind;
+use identity::permissions::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
 use stream::offsets::TopicPartition;

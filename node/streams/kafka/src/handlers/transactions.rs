@@ -9,7 +9,7 @@ use crate::messages::transactions::*;
 use crate::request::{Header, Reply};
 use crate::server::Context;
 use base::sync::lock;
-use identity::rights::Kind::{Group, Transaction};
+use identity::permissions::Kind::{Group, Transaction};
 use stream::ErrorCode;
 use stream::group::Sender;
 use stream::offsets::TopicPartition;

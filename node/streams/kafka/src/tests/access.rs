@@ -1,5 +1,5 @@
-//! Logins, rights and quotas, on real connections. The broker panics at most calls, so a request
-//! that passes without its right fails a test.
+//! Logins, permissions and quotas, on real connections. The broker panics at most calls, so a
+//! request that passes without its permission fails a test.
 
 #![expect(
     clippy::disallowed_methods,
@@ -162,7 +162,7 @@ macro_rules! assert_refused {
 }
 
 #[tokio::test]
-async fn every_request_needs_its_right() {
+async fn every_request_needs_its_permission() {
     let others = [
         "admin:topic/other",
         "admin:group/other",
@@ -317,7 +317,7 @@ async fn a_writer_neither_reads_nor_creates_nor_deletes() {
     let stream = &mut writer.login().await;
     assert_eq!(metadata(stream).await.unwrap().topics[0].error_code, 0);
     _ = assert_refused! { stream,
-        // It has passed the check of rights, but the sample is no batch.
+        // It has passed the check of permissions, but the sample is no batch.
         PRODUCE ProduceRequest ProduceResponse 2, produce_known;
         FETCH FetchRequest FetchResponse 29, fetch_known;
         METADATA MetadataRequest MetadataResponse 3, name_unknown;

@@ -1,11 +1,11 @@
-//! Tests of the authority, API keys, revoked certificates and the audit log.
+//! Tests of the CA, API keys, revoked certificates and the audit log.
 
 use super::*;
 use crate::cluster::audit::{ACCESS_MAX, AuditEntry};
-use ::access::{AuthMode, Command, KeyRotation, PreviousKey, StoredAuthority};
+use ::access::{AuthMode, Command, KeyRotation, PreviousKey, StoredCa};
 use ::secrets::seal::{DataKey, SealContext};
 use fleet::secret::Version;
-use identity::{ApiKey, Authority, Grants, PrivateKey};
+use identity::{ApiKey, CertificateAuthority, Grants, PrivateKey};
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
 
@@ -33,10 +33,10 @@ fn cluster_has_one_authority_per_data_key() {
     let mut test = TestCluster::new();
     let create = |seed: u8, data_key: u64| {
         let key = DataKey::from_plaintext(&[2; 32]).unwrap();
-        let authority = Authority::new(PrivateKey::generate(&mut rng(seed)));
+        let authority = CertificateAuthority::new(PrivateKey::generate(&mut rng(seed)));
         let record = authority.seal(&key, &mut rng(seed));
         Command::AuthorityCreate {
-            authority: StoredAuthority { data_key, record },
+            authority: StoredCa { data_key, record },
         }
     };
     let why = test.refused(create(1, 0), "not the cluster's data key");
@@ -45,10 +45,10 @@ fn cluster_has_one_authority_per_data_key() {
     let data_key = test.cluster.access.keyring.id;
     test.apply_ok(create(1, data_key));
     assert_eq!(test.event_kinds(), ["authority.created"]);
-    assert!(test.cluster.access.usable_authority().is_some());
+    assert!(test.cluster.access.usable_ca().is_some());
     test.refused(create(2, data_key), "already has an authority");
 
-    // Restored without the data key: the managers need another authority for their certificates.
+    // Restored without the data key: the managers need another CA for their certificates.
     let mut restored = test.cluster.clone();
     let from = cluster_types::backup::RestoredFrom {
         cluster: base::types::ClusterId(1),
@@ -63,7 +63,7 @@ fn cluster_has_one_authority_per_data_key() {
         feature_level: base::feature_level::MAX,
     };
     restored.restart(from, 1, base::types::NodeId(1), None, at);
-    assert!(restored.access.usable_authority().is_none());
+    assert!(restored.access.usable_ca().is_none());
 }
 
 #[test]
@@ -71,11 +71,11 @@ fn keys_are_replaced_while_secrets_and_certificates_are_in_use() {
     let mut test = TestCluster::new();
     test.keyring();
     let (mut rng, old) = (rng(4), DataKey::from_plaintext(&[2; 32]).unwrap());
-    let authority = Authority::new(PrivateKey::generate(&mut rng));
+    let authority = CertificateAuthority::new(PrivateKey::generate(&mut rng));
     let first = test.cluster.access.keyring.id;
     let record = authority.seal(&old, &mut rng);
     test.apply_ok(Command::AuthorityCreate {
-        authority: StoredAuthority {
+        authority: StoredCa {
             data_key: first,
             record: record.clone(),
         },
@@ -122,14 +122,7 @@ fn keys_are_replaced_while_secrets_and_certificates_are_in_use() {
     test.apply_ok(create_token("b"));
     let second = test.cluster.access.keyring.id;
     assert!(second > first && test.cluster.access.keyring.can_open(first));
-    assert!(
-        test.cluster
-            .access
-            .usable_authority()
-            .unwrap()
-            .previous
-            .is_some()
-    );
+    assert!(test.cluster.access.usable_ca().unwrap().previous.is_some());
     test.refused(rotate.clone(), "the last rotation");
 
     test.apply_ok(crate::ControlCommand::PreviousKeyDrop { id: first });
@@ -149,14 +142,7 @@ fn keys_are_replaced_while_secrets_and_certificates_are_in_use() {
     test.refused(rotate, "have changed");
     test.apply_ok(Command::AuthorityRetire);
     assert_eq!(test.last_event().kind, "authority.retired");
-    assert!(
-        test.cluster
-            .access
-            .usable_authority()
-            .unwrap()
-            .previous
-            .is_none()
-    );
+    assert!(test.cluster.access.usable_ca().unwrap().previous.is_none());
     let left = test
         .cluster
         .access

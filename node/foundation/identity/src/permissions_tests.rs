@@ -20,14 +20,14 @@ const KINDS: [(Kind, &str); 7] = [
     (Kind::Transaction, "transaction"),
     (Kind::Volume, "volume"),
 ];
-const RIGHTS: [(Right, &str); 7] = [
-    (Right::HostCommands, "host-commands"),
-    (Right::HostPaths, "host-paths"),
-    (Right::SecretValues, "secret-values"),
-    (Right::ForcedRemoval, "forced-removal"),
-    (Right::Tokens, "tokens"),
-    (Right::Replicate, "replicate"),
-    (Right::Exec, "exec"),
+const PERMISSIONS: [(Permission, &str); 7] = [
+    (Permission::HostCommands, "host-commands"),
+    (Permission::HostPaths, "host-paths"),
+    (Permission::SecretValues, "secret-values"),
+    (Permission::ForcedRemoval, "forced-removal"),
+    (Permission::Tokens, "tokens"),
+    (Permission::Replicate, "replicate"),
+    (Permission::Exec, "exec"),
 ];
 
 fn grants(texts: &[&str]) -> Grants {
@@ -39,7 +39,7 @@ fn service(role: Role, name: &str) -> Needed<'_> {
 }
 
 #[test]
-fn refusal_names_the_missing_right() {
+fn refusal_names_the_missing_permission() {
     let operator = grants(&["read", "operate:service/web-"]);
     assert_eq!(operator.check(&service(Role::Operate, "web-shop")), Ok(()));
     assert_eq!(operator.check(&service(Role::Read, "db")), Ok(()));
@@ -50,7 +50,7 @@ fn refusal_names_the_missing_right() {
     );
     let all = Needed::Role(Role::Operate, Object::Cluster);
     assert!(refusal(all).contains("`operate`"));
-    let path = Needed::Right(Right::HostPaths, b"/srv/data");
+    let path = Needed::Permission(Permission::HostPaths, b"/srv/data");
     assert!(refusal(path).contains("`host-paths:/srv/data`"));
 }
 
@@ -80,19 +80,25 @@ fn roles_and_kinds_keep_their_words() {
 }
 
 #[test]
-fn no_role_includes_a_right() {
+fn no_role_includes_a_permission() {
     let admin = grants(&["admin"]);
-    for (right, word) in RIGHTS {
-        let refusal = admin.check(&Needed::Right(right, b"")).unwrap_err();
+    for (permission, word) in PERMISSIONS {
+        let refusal = admin
+            .check(&Needed::Permission(permission, b""))
+            .unwrap_err();
         assert_eq!(refusal.missing.to_string(), word);
-        assert_eq!(Grants::all().check(&Needed::Right(right, b"/x")), Ok(()));
+        assert_eq!(
+            Grants::all().check(&Needed::Permission(permission, b"/x")),
+            Ok(())
+        );
     }
 }
 
 #[test]
 fn path_limits_follow_components() {
     let some = grants(&["host-paths:/srv/data"]);
-    let check = |path: &str| some.check(&Needed::Right(Right::HostPaths, path.as_bytes()));
+    let check =
+        |path: &str| some.check(&Needed::Permission(Permission::HostPaths, path.as_bytes()));
     for path in ["/srv/data", "/srv/data/", "/srv/data/a/b"] {
         assert_eq!(check(path), Ok(()), "{path}");
     }
@@ -168,11 +174,11 @@ fn needed(kind: (u8, usize, usize), name: &[u8]) -> Needed<'_> {
     match what {
         0 => Needed::Role(ROLES[first % 3].0, Object::Cluster),
         1 => Needed::Role(ROLES[first % 3].0, Object::Named(KINDS[other % 5].0, name)),
-        _ => match RIGHTS[first % 5].0 {
-            right @ (Right::ForcedRemoval | Right::Tokens | Right::Replicate) => {
-                Needed::Right(right, b"")
-            }
-            right => Needed::Right(right, name),
+        _ => match PERMISSIONS[first % 5].0 {
+            permission @ (Permission::ForcedRemoval
+            | Permission::Tokens
+            | Permission::Replicate) => Needed::Permission(permission, b""),
+            permission => Needed::Permission(permission, name),
         },
     }
 }
@@ -182,14 +188,14 @@ fn any_grant() -> impl Strategy<Value = Grant> {
     ((0_u8..3, 0_usize..5, 0_usize..5), text).prop_map(|(kind, text)| match kind {
         (0, role, _) => Grant::Role(ROLES[role % 3].0),
         (1, role, other) => Grant::Scoped(ROLES[role % 3].0, KINDS[other].0, text),
-        (_, right, _) => match RIGHTS[right].0 {
-            right @ (Right::ForcedRemoval | Right::Tokens | Right::Replicate) => {
-                Grant::Right(right, String::new())
+        (_, permission, _) => match PERMISSIONS[permission].0 {
+            permission @ (Permission::ForcedRemoval
+            | Permission::Tokens
+            | Permission::Replicate) => Grant::Permission(permission, String::new()),
+            Permission::HostPaths if !text.is_empty() => {
+                Grant::Permission(Permission::HostPaths, format!("/{text}"))
             }
-            Right::HostPaths if !text.is_empty() => {
-                Grant::Right(Right::HostPaths, format!("/{text}"))
-            }
-            right => Grant::Right(right, text),
+            permission => Grant::Permission(permission, text),
         },
     })
 }
@@ -199,9 +205,9 @@ fn any_grants() -> impl Strategy<Value = Grants> {
 }
 
 proptest! {
-    /// Whoever gets the right that a refusal names can repeat the request.
+    /// Whoever gets the permission that a refusal names can repeat the request.
     #[test]
-    fn named_right_is_sufficient(grants in any_grants(), kind: (u8, usize, usize), name in name()) {
+    fn named_permission_is_sufficient(grants in any_grants(), kind: (u8, usize, usize), name in name()) {
         let kind = (kind.0 % 3, kind.1, kind.2);
         let needed = needed(kind, &name);
         if let Err(refusal) = grants.check(&needed) {
@@ -223,7 +229,7 @@ proptest! {
         );
     }
 
-    /// Nobody can give away a right that they do not have.
+    /// Nobody can give away a permission that they do not have.
     #[test]
     fn included_grants_permit_nothing_new(
         (some, others) in (any_grants(), any_grants()), kind: (u8, usize, usize), name in name(),

@@ -1,7 +1,7 @@
 //! The certificate authority of a cluster. It issues certificates for managers, workers and people.
 //!
-//! The authority itself never expires: an authority that expires takes the cluster with it, and
-//! operators replace it when they want to ([`AuthorityRecord::rotate`]). Its certificate depends
+//! The CA itself never expires: a CA that expires takes the cluster with it, and
+//! operators replace it when they want to ([`CaRecord::rotate`]). Its certificate depends
 //! on its key alone, so whoever derives the same key from a founding secret gets the same bytes.
 
 use crate::certificate::Certificate;
@@ -35,7 +35,7 @@ use x509_cert::spki::{ObjectIdentifier, SubjectPublicKeyInfoRef};
 use x509_cert::time::{Time, Validity};
 
 /// Lifetime of a node's certificate. Long enough for a weekend without managers, short enough that
-/// a stolen key is of use for days only, if the node is removed or its authority replaced.
+/// a stolen key is of use for days only, if the node is removed or its CA replaced.
 pub const NODE_LIFETIME: Duration = Duration::from_hours(7 * 24);
 /// Default lifetime of a person's certificate.
 pub const USER_LIFETIME: Duration = Duration::from_hours(24);
@@ -50,32 +50,32 @@ const CLIENT_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.
 /// Length of a serial number, bytes. Random ones of this length never meet.
 const SERIAL_BYTES: usize = 16;
 
-/// An authority with its private key, in the memory of a manager.
+/// A CA with its private key, in the memory of a manager.
 #[derive(Clone, Debug)]
-pub struct Authority {
+pub struct CertificateAuthority {
     root: Certificate,
     pub(super) key: PrivateKey,
 }
 
-/// The authority in the replicated state. The private key is encrypted with the data key of the
+/// The CA in the replicated state. The private key is encrypted with the data key of the
 /// cluster, which every manager has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AuthorityRecord {
+pub struct CaRecord {
     pub root: Certificate,
     pub sealed_key: Sealed,
-    /// The authority that this one replaces, while certificates of both are accepted.
+    /// The CA that this one replaces, while certificates of both are accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub previous: Option<PreviousAuthority>,
+    pub previous: Option<PreviousCa>,
     /// See [`TrustBundle::history`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<Certificate>,
 }
 
-/// A replaced authority. Its private key is gone.
+/// A replaced CA. Its private key is gone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PreviousAuthority {
+pub struct PreviousCa {
     pub root: Certificate,
-    /// The certificate of the new authority's key, issued by the previous authority: nodes that do
+    /// The certificate of the new CA's key, issued by the previous CA: nodes that do
     /// not know the new one yet accept its certificates because of it.
     pub cross_signed: Certificate,
 }
@@ -88,10 +88,10 @@ pub enum RotationRefused {
     KeyUnreadable,
 }
 
-impl Authority {
+impl CertificateAuthority {
     pub fn new(key: PrivateKey) -> Self {
-        let subject = authority_name(key.fingerprint());
-        let profile = AuthorityProfile {
+        let subject = ca_name(key.fingerprint());
+        let profile = CaProfile {
             issuer: subject.clone(),
             subject,
         };
@@ -102,7 +102,7 @@ impl Authority {
             always(),
             first_serial(&key),
         );
-        Authority { root, key }
+        CertificateAuthority { root, key }
     }
 
     /// The certificate that others trust.
@@ -128,7 +128,7 @@ impl Authority {
         let from = Duration::from_millis(now_ms).saturating_sub(BACKDATED);
         let until = Duration::from_millis(now_ms).saturating_add(lifetime);
         let profile = HolderProfile {
-            issuer: authority_name(self.key.fingerprint()),
+            issuer: ca_name(self.key.fingerprint()),
             identity: identity.clone(),
             hosts: match identity.subject {
                 Subject::Manager(_) => request
@@ -151,11 +151,11 @@ impl Authority {
         )
     }
 
-    /// Certifies the key of the next authority, for nodes that know only this one.
+    /// Certifies the key of the next CA, for nodes that know only this one.
     fn cross_sign(&self, next: &PrivateKey) -> Certificate {
-        let profile = AuthorityProfile {
-            issuer: authority_name(self.key.fingerprint()),
-            subject: authority_name(next.fingerprint()),
+        let profile = CaProfile {
+            issuer: ca_name(self.key.fingerprint()),
+            subject: ca_name(next.fingerprint()),
         };
         sign(
             &self.key,
@@ -166,11 +166,11 @@ impl Authority {
         )
     }
 
-    /// The record of a new cluster's authority.
-    pub fn seal(&self, data_key: &DataKey, rng: &mut impl RngCore) -> AuthorityRecord {
+    /// The record of a new cluster's CA.
+    pub fn seal(&self, data_key: &DataKey, rng: &mut impl RngCore) -> CaRecord {
         let name = self.root.fingerprint().to_string();
-        let context = SealContext::Authority { fingerprint: &name };
-        AuthorityRecord {
+        let context = SealContext::Ca { fingerprint: &name };
+        CaRecord {
             root: self.root.clone(),
             sealed_key: data_key.seal(&self.key.to_bytes(), context, rng),
             previous: None,
@@ -179,20 +179,20 @@ impl Authority {
     }
 }
 
-impl AuthorityRecord {
-    /// Decrypts the authority; none if the data key is another one.
-    pub fn open(&self, data_key: &DataKey) -> Option<Authority> {
+impl CaRecord {
+    /// Decrypts the CA; none if the data key is another one.
+    pub fn open(&self, data_key: &DataKey) -> Option<CertificateAuthority> {
         let name = self.root.fingerprint().to_string();
-        let context = SealContext::Authority { fingerprint: &name };
+        let context = SealContext::Ca { fingerprint: &name };
         let key = PrivateKey::from_bytes(&data_key.open(&self.sealed_key, context)?)?;
-        (key.fingerprint() == self.root.fingerprint()).then(|| Authority {
+        (key.fingerprint() == self.root.fingerprint()).then(|| CertificateAuthority {
             root: self.root.clone(),
             key,
         })
     }
 
-    /// Replaces the authority by a new one with the key `next`. Certificates of both are accepted
-    /// until [`AuthorityRecord::finish_rotation`], and nodes renew theirs meanwhile. The previous
+    /// Replaces the CA by a new one with the key `next`. Certificates of both are accepted
+    /// until [`CaRecord::finish_rotation`], and nodes renew theirs meanwhile. The previous
     /// private key is forgotten at once. `old_key` opens this record, `data_key` the new one.
     pub fn rotate(
         &self,
@@ -206,28 +206,28 @@ impl AuthorityRecord {
         }
         let current = self.open(old_key).ok_or(RotationRefused::KeyUnreadable)?;
         let cross_signed = current.cross_sign(&next);
-        let record = Authority::new(next).seal(data_key, rng);
+        let record = CertificateAuthority::new(next).seal(data_key, rng);
         let mut history = vec![cross_signed.clone()];
         if self.history.is_empty() {
             history.push(current.root.clone());
         }
         history.extend(self.history.iter().take(HISTORY_MAX - 1).cloned());
-        let previous = Some(PreviousAuthority {
+        let previous = Some(PreviousCa {
             root: current.root,
             cross_signed,
         });
-        Ok(AuthorityRecord {
+        Ok(CaRecord {
             previous,
             history,
             ..record
         })
     }
 
-    /// Ends the acceptance of the previous authority. Nodes whose certificates it issued need a new
+    /// Ends the acceptance of the previous CA. Nodes whose certificates it issued need a new
     /// join token afterwards, so the caller first checks that there are none
     /// ([`TrustBundle::is_current_issuer`]).
     pub fn finish_rotation(&self) -> Self {
-        AuthorityRecord {
+        CaRecord {
             previous: None,
             ..self.clone()
         }
@@ -246,8 +246,8 @@ impl AuthorityRecord {
     }
 }
 
-/// Extensions of a certificate for an authority.
-struct AuthorityProfile {
+/// Extensions of a certificate for a CA.
+struct CaProfile {
     issuer: Name,
     subject: Name,
 }
@@ -259,7 +259,7 @@ struct HolderProfile {
     hosts: Vec<GeneralName>,
 }
 
-impl BuilderProfile for AuthorityProfile {
+impl BuilderProfile for CaProfile {
     fn get_issuer(&self, _: &Name) -> Name {
         self.issuer.clone()
     }
@@ -351,8 +351,8 @@ fn sign(
     Certificate::from_der(&der).expect("a certificate of our own can be parsed")
 }
 
-/// The name of an authority: unique, because webpki and OpenSSL find issuers by name.
-pub(super) fn authority_name(fingerprint: Fingerprint) -> Name {
+/// The name of a CA: unique, because webpki and OpenSSL find issuers by name.
+pub(super) fn ca_name(fingerprint: Fingerprint) -> Name {
     let text = fingerprint.to_string();
     format!("CN=Seaworthy authority {}", &text[..16])
         .parse()
@@ -363,7 +363,7 @@ fn public_info(key: &PrivateKey) -> SubjectPublicKeyInfo {
     SubjectPublicKeyInfo::from_der(&key.public_der()).expect("the DER form of a public key")
 }
 
-/// The serial number of an authority's certificate follows from its key.
+/// The serial number of a CA's certificate follows from its key.
 fn first_serial(key: &PrivateKey) -> [u8; SERIAL_BYTES] {
     let fingerprint = key.fingerprint();
     let serial = fingerprint.as_bytes().first_chunk();

@@ -12,8 +12,8 @@
 //! host-paths:/srv/data           tasks may use this directory of their worker, and what is below
 //! ```
 //!
-//! A role includes the ones before it: `read`, `operate`, `admin`. No role includes a [`Right`],
-//! because each of these gives control of machines or of other people's data.
+//! A role includes the ones before it: `read`, `operate`, `admin`. No role includes a
+//! [`Permission`], because each of these gives control of machines or of other people's data.
 
 use crate::stack_scope::{self, covers};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -36,7 +36,7 @@ pub enum Role {
     Read,
     /// Change data and the daily state of things: write keys, scale and restart services.
     Operate,
-    /// Create and delete services and topics, change members, settings and people's rights.
+    /// Create and delete services and topics, change members, settings and people's permissions.
     Admin,
 }
 
@@ -72,12 +72,12 @@ pub struct OwnedObject {
     pub name: String,
 }
 
-/// A right that no role includes.
+/// A permission that no role includes.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display, EnumIter, EnumString, VariantNames,
 )]
 #[strum(serialize_all = "kebab-case")]
-pub enum Right {
+pub enum Permission {
     /// Run commands directly on workers, or containers that can take control of them.
     /// Limited by the service's name.
     HostCommands,
@@ -96,12 +96,12 @@ pub enum Right {
     Exec,
 }
 
-impl Right {
+impl Permission {
     /// The kind of the objects whose names limit it.
     fn kind(self) -> Option<Kind> {
         match self {
-            Right::HostCommands | Right::Exec => Some(Kind::Service),
-            Right::SecretValues => Some(Kind::Secret),
+            Permission::HostCommands | Permission::Exec => Some(Kind::Service),
+            Permission::SecretValues => Some(Kind::Secret),
             _ => None,
         }
     }
@@ -122,8 +122,8 @@ pub enum Needed<'a> {
     Role(Role, Object<'a>),
     /// To append records to this topic. `operate` for it is sufficient, too.
     Write(&'a [u8]),
-    /// The right for this service, path or secret; empty if the right has no limits.
-    Right(Right, &'a [u8]),
+    /// The permission for this service, path or secret; empty if the permission has no limits.
+    Permission(Permission, &'a [u8]),
 }
 
 /// One permission.
@@ -137,8 +137,8 @@ pub enum Grant {
     Stack(Role, String),
     /// Appending records to the topics whose names start with a prefix.
     Write(String),
-    /// A right, limited to names with this prefix, or to what is below this path.
-    Right(Right, String),
+    /// A permission, limited to names with this prefix, or to what is below this path.
+    Permission(Permission, String),
 }
 
 /// All permissions of a person or program.
@@ -149,10 +149,10 @@ pub struct Grants {
     unknown: BTreeSet<String>,
 }
 
-/// A request is refused because its caller lacks a right.
+/// A request is refused because its caller lacks a permission.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("permission denied: this request requires the permission `{missing}`")]
-pub struct MissingRight {
+pub struct MissingPermission {
     /// The smallest grant that would permit the request.
     pub missing: Grant,
 }
@@ -209,7 +209,7 @@ impl Grant {
     fn limit(&self) -> Option<(Kind, &str)> {
         match self {
             Grant::Scoped(_, kind, limit) if kind.can_belong_to_stack() => Some((*kind, limit)),
-            Grant::Right(right, limit) => Some((right.kind()?, limit)),
+            Grant::Permission(permission, limit) => Some((permission.kind()?, limit)),
             _ => None,
         }
     }
@@ -217,7 +217,7 @@ impl Grant {
     /// The same grant for objects of `stack`.
     fn in_stack(&self, stack: &str) -> Grant {
         let mut grant = self.clone();
-        if let Grant::Scoped(_, _, limit) | Grant::Right(_, limit) = &mut grant {
+        if let Grant::Scoped(_, _, limit) | Grant::Permission(_, limit) = &mut grant {
             *limit = stack_scope::qualified(Some(stack), limit);
         }
         grant
@@ -227,8 +227,8 @@ impl Grant {
     fn parts(&self) -> Vec<Grant> {
         if let Grant::Stack(role, stack) = self {
             let roles = Kind::OF_STACKS.map(|kind| Grant::Scoped(*role, kind, String::new()));
-            let values =
-                (*role >= Role::Operate).then(|| Grant::Right(Right::SecretValues, String::new()));
+            let values = (*role >= Role::Operate)
+                .then(|| Grant::Permission(Permission::SecretValues, String::new()));
             return roles
                 .iter()
                 .chain(&values)
@@ -255,11 +255,15 @@ impl Grant {
                 Role::Operate,
                 Object::Named(Kind::Topic, name),
             )),
-            (Grant::Right(Right::HostPaths, top), Needed::Right(Right::HostPaths, path)) => {
-                is_below(path, top.as_bytes())
-            }
-            (Grant::Right(right, prefix), Needed::Right(wanted, name)) => {
-                right == wanted && right.kind().is_none_or(|kind| covers(kind, prefix, name))
+            (
+                Grant::Permission(Permission::HostPaths, top),
+                Needed::Permission(Permission::HostPaths, path),
+            ) => is_below(path, top.as_bytes()),
+            (Grant::Permission(permission, prefix), Needed::Permission(wanted, name)) => {
+                permission == wanted
+                    && permission
+                        .kind()
+                        .is_none_or(|kind| covers(kind, prefix, name))
             }
             _ => false,
         }
@@ -272,18 +276,20 @@ impl Grant {
                 Grant::Scoped(role, kind, text_prefix(name))
             }
             Needed::Write(name) => Grant::Write(text_prefix(name)),
-            Needed::Right(Right::HostPaths, path) if !is_plain_path(path) => {
-                Grant::Right(Right::HostPaths, String::new())
+            Needed::Permission(Permission::HostPaths, path) if !is_plain_path(path) => {
+                Grant::Permission(Permission::HostPaths, String::new())
             }
-            Needed::Right(Right::HostPaths, path) => {
+            Needed::Permission(Permission::HostPaths, path) => {
                 let mut text = text_prefix(path);
                 if text.len() < path.len() {
                     // A part of a name permits nothing: the directory above does.
                     text.truncate(text.rfind('/').map_or(0, |at| at + 1));
                 }
-                Grant::Right(Right::HostPaths, text)
+                Grant::Permission(Permission::HostPaths, text)
             }
-            Needed::Right(right, name) => Grant::Right(right, text_prefix(name)),
+            Needed::Permission(permission, name) => {
+                Grant::Permission(permission, text_prefix(name))
+            }
         }
     }
 
@@ -295,7 +301,9 @@ impl Grant {
                 Needed::Role(*role, Object::Named(*kind, prefix.as_bytes()))
             }
             Grant::Write(prefix) => Needed::Write(prefix.as_bytes()),
-            Grant::Right(right, prefix) => Needed::Right(*right, prefix.as_bytes()),
+            Grant::Permission(permission, prefix) => {
+                Needed::Permission(*permission, prefix.as_bytes())
+            }
         }
     }
 }
@@ -329,14 +337,15 @@ fn text_prefix(name: &[u8]) -> String {
 impl Grants {
     /// Everything, for the first administrator of a cluster.
     pub fn all() -> Self {
-        let rights = Right::iter().map(|right| Grant::Right(right, String::new()));
-        rights.chain([Grant::Role(Role::Admin)]).collect()
+        let permissions =
+            Permission::iter().map(|permission| Grant::Permission(permission, String::new()));
+        permissions.chain([Grant::Role(Role::Admin)]).collect()
     }
 
-    /// Checks whether they permit what is needed. The refusal names the missing right.
-    pub fn check(&self, needed: &Needed<'_>) -> Result<(), MissingRight> {
+    /// Checks whether they permit what is needed. The refusal names the missing permission.
+    pub fn check(&self, needed: &Needed<'_>) -> Result<(), MissingPermission> {
         if !self.known.iter().any(|grant| grant.permits(needed)) {
-            return Err(MissingRight {
+            return Err(MissingPermission {
                 missing: Grant::smallest_for(needed),
             });
         }
@@ -416,7 +425,7 @@ impl Grants {
 
     /// Checks whether the owner of these grants may give `others` to somebody: nobody can give more
     /// than they have.
-    pub fn check_includes(&self, others: &Grants) -> Result<(), MissingRight> {
+    pub fn check_includes(&self, others: &Grants) -> Result<(), MissingPermission> {
         let mut others = others.known.iter().flat_map(Grant::parts);
         others.try_for_each(|grant| self.check(&grant.as_needed()))
     }
@@ -456,8 +465,10 @@ impl fmt::Display for Grant {
             Grant::Scoped(role, kind, prefix) => write!(out, "{role}:{kind}/{prefix}"),
             Grant::Stack(role, stack) => write!(out, "{role}:stack/{stack}"),
             Grant::Write(prefix) => write!(out, "write:topic/{prefix}"),
-            Grant::Right(right, prefix) if prefix.is_empty() => write!(out, "{right}"),
-            Grant::Right(right, prefix) => write!(out, "{right}:{prefix}"),
+            Grant::Permission(permission, prefix) if prefix.is_empty() => {
+                write!(out, "{permission}")
+            }
+            Grant::Permission(permission, prefix) => write!(out, "{permission}:{prefix}"),
         }
     }
 }
@@ -499,23 +510,25 @@ impl FromStr for Grant {
             let (kind, prefix) = scope.ok_or_else(|| unknown_kind(text, name))?;
             return Ok(Grant::Scoped(role, kind, prefix.to_owned()));
         }
-        let right: Right = name.parse().map_err(|_| unknown_name(text))?;
+        let permission: Permission = name.parse().map_err(|_| unknown_name(text))?;
         let has_limits = !matches!(
-            right,
-            Right::ForcedRemoval | Right::Tokens | Right::Replicate
+            permission,
+            Permission::ForcedRemoval | Permission::Tokens | Permission::Replicate
         );
         match limit {
-            None => Ok(Grant::Right(right, String::new())),
+            None => Ok(Grant::Permission(permission, String::new())),
             Some(_) if !has_limits => {
                 Err(InvalidGrant(format!("{name} cannot be scoped: {text:?}")))
             }
             Some("") => Err(InvalidGrant(format!(
                 "{text:?}: write `{name}` for unrestricted access"
             ))),
-            Some(top) if right == Right::HostPaths && !is_plain_path(top.as_bytes()) => Err(
-                InvalidGrant(format!("{text:?}: the path must be absolute, without `..`")),
-            ),
-            Some(prefix) => Ok(Grant::Right(right, prefix.to_owned())),
+            Some(top) if permission == Permission::HostPaths && !is_plain_path(top.as_bytes()) => {
+                Err(InvalidGrant(format!(
+                    "{text:?}: the path must be absolute, without `..`"
+                )))
+            }
+            Some(prefix) => Ok(Grant::Permission(permission, prefix.to_owned())),
         }
     }
 }
@@ -529,9 +542,9 @@ fn unknown_kind(text: &str, role: &str) -> InvalidGrant {
 
 fn unknown_name(text: &str) -> InvalidGrant {
     let roles = Role::VARIANTS.join(", ");
-    let rights = Right::VARIANTS.join(", ");
+    let permissions = Permission::VARIANTS.join(", ");
     InvalidGrant(format!(
-        "{text:?} is not a permission; roles are {roles}, other permissions are {rights}"
+        "{text:?} is not a permission; roles are {roles}, other permissions are {permissions}"
     ))
 }
 
@@ -557,5 +570,5 @@ impl<'de> Deserialize<'de> for Grants {
 }
 
 #[cfg(test)]
-#[path = "rights_tests.rs"]
+#[path = "permissions_tests.rs"]
 mod tests;

@@ -2,7 +2,7 @@
 //! certificates.
 
 use crate::records::Key;
-use crate::{Access, AuthMode, QUOTAS_MAX, Quota, ReadOnly, Revocation, StoredAuthority};
+use crate::{Access, AuthMode, QUOTAS_MAX, Quota, ReadOnly, Revocation, StoredCa};
 use base::error::Refusal;
 use base::records::{CommandResult, EntryContext, Refused, refuse};
 use identity::api_key::StoredSecret;
@@ -96,7 +96,7 @@ impl Access {
         Ok(CommandResult::Nothing)
     }
 
-    /// Whether an API key besides `without` has all rights and does not expire.
+    /// Whether an API key besides `without` has all permissions and does not expire.
     pub fn has_administrator(&self, without: Option<&str>, now_ms: u64) -> bool {
         self.api_keys.values().any(|key| {
             Some(&*key.id) != without
@@ -106,13 +106,13 @@ impl Access {
         })
     }
 
-    /// Stores the first authority, or a new one after all managers have lost the data key.
-    pub(super) fn create_authority(
+    /// Stores the first CA, or a new one after all managers have lost the data key.
+    pub(super) fn create_ca(
         &mut self,
-        authority: &StoredAuthority,
+        authority: &StoredCa,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
-        if self.usable_authority().is_some() {
+        if self.usable_ca().is_some() {
             return refuse(Refusal::Conflict, "the cluster already has an authority");
         }
         if authority.data_key != self.keyring.id || self.keyring.id == 0 {
@@ -194,8 +194,8 @@ impl Access {
             return Ok(CommandResult::Nothing);
         }
         let is_required = self.settings.mode == AuthMode::Required;
-        let has_all_rights = key.grants.check_includes(&Grants::all()).is_ok();
-        if is_required && has_all_rights && !self.has_administrator(Some(id), at.time_ms) {
+        let has_all_permissions = key.grants.check_includes(&Grants::all()).is_ok();
+        if is_required && has_all_permissions && !self.has_administrator(Some(id), at.time_ms) {
             let message = format!(
                 "nobody could administer the cluster without API key {id}: rotate it, or first create another one with all rights"
             );

@@ -1,7 +1,7 @@
 //! Certificates without connections: issuing, trust, rotation, renewal.
 
 use super::*;
-use identity::authority::{NODE_LIFETIME, RotationRefused};
+use identity::ca::{NODE_LIFETIME, RotationRefused};
 use identity::certificate::{CERTIFICATE_BYTES_MAX, Certificate};
 use identity::credentials::ROTATION_SPREAD;
 use identity::credentials_file;
@@ -64,9 +64,9 @@ fn only_the_data_key_opens_the_authority() {
     let other = DataKey::generate(&mut Rngs::from_seed([9; 32]).stream("test"));
     assert!(cluster.record.open(&other).is_none());
     let stored = serde_json::to_string(&cluster.record).unwrap();
-    let read: AuthorityRecord = serde_json::from_str(&stored).unwrap();
+    let read: CaRecord = serde_json::from_str(&stored).unwrap();
     assert_eq!(read, cluster.record);
-    // The encrypted key of one authority does not fit the certificate of another.
+    // The encrypted key of one CA does not fit the certificate of another.
     let mut mixed = read;
     mixed.root = Cluster::new(2).record.root;
     assert!(mixed.open(&cluster.data_key).is_none());
@@ -77,11 +77,8 @@ fn strangers_are_rejected() {
     let mut ours = Cluster::new(1);
     let trust = ours.record.trust(ours.id);
     let theirs = Cluster::new(2).issue("manager/1", NOW_MS);
-    assert_eq!(
-        verify(&trust, &theirs, NOW_MS),
-        Err(Rejection::UnknownAuthority)
-    );
-    // A restored cluster has the same authority, and another id.
+    assert_eq!(verify(&trust, &theirs, NOW_MS), Err(Rejection::UnknownCa));
+    // A restored cluster has the same CA, and another id.
     ours.id = ClusterId(3);
     let restored = ours.issue("manager/1", NOW_MS);
     let other = Err(Rejection::OtherCluster(ClusterId(3)));
@@ -94,12 +91,13 @@ fn certificate_of_a_node_cannot_issue_others() {
     let trust = cluster.record.trust(cluster.id);
     let thief = cluster.issue("worker/1", NOW_MS);
     // The thief signs a certificate for a manager with the key of a worker.
-    let mut forged = Authority::new(thief.key().clone()).seal(&cluster.data_key, &mut cluster.rng);
+    let mut forged =
+        CertificateAuthority::new(thief.key().clone()).seal(&cluster.data_key, &mut cluster.rng);
     std::mem::swap(&mut cluster.record, &mut forged);
     let manager = cluster.issue("manager/1", NOW_MS);
     let others = [CertificateDer::from(thief.certificate().der())];
     let found = trust.verify(manager.certificate().der(), &others, Usage::Client, NOW_MS);
-    assert_eq!(found, Err(Rejection::UnknownAuthority));
+    assert_eq!(found, Err(Rejection::UnknownCa));
 }
 
 #[test]
@@ -172,10 +170,7 @@ fn everybody_accepts_everybody_during_a_rotation() {
     assert_eq!(again, Err(RotationRefused::Unfinished));
     cluster.record = cluster.record.finish_rotation();
     let trust = cluster.record.trust(cluster.id);
-    assert_eq!(
-        verify(&trust, &old, NOW_MS),
-        Err(Rejection::UnknownAuthority)
-    );
+    assert_eq!(verify(&trust, &old, NOW_MS), Err(Rejection::UnknownCa));
     assert!(verify(&trust, &new, NOW_MS).is_ok());
     cluster.rotate();
 }
