@@ -117,7 +117,7 @@ fn problems(cluster: &Cluster) -> Vec<String> {
     let problem = |name: &ProcessName| {
         let what = match on_disk(name) {
             None => "no certificate",
-            Some(own) if !own.certificate().names_issuer(&authority.root) => {
+            Some(own) if !own.certificate().claims_issuer(&authority.root) => {
                 "a certificate of a replaced authority"
             }
             Some(_) => expired(cluster, name).map(|_| "an expired certificate")?,

@@ -124,7 +124,7 @@ impl<'a> Thief<'a> {
     fn ended_by_manager(&self) -> BTreeMap<String, Ended> {
         let ended = |name: String| {
             let handle = self.cluster.handle(&name)?;
-            let is_issuer = |root| self.credentials.certificate().names_issuer(root);
+            let is_issuer = |root| self.credentials.certificate().claims_issuer(root);
             let (trust, state) = (handle.trust()?, handle.cluster());
             if !trust.roots().any(is_issuer) {
                 return Some((name, Ended::Replaced));

@@ -515,7 +515,7 @@ pub fn fixed_knobs(knobs: &Knobs) -> BTreeMap<String, Span> {
 /// The nodes' knobs, before the scenario's fixed ones are applied.
 fn base_knobs(scenario: &Scenario, rng: &mut ChaCha8Rng) -> Knobs {
     if rng.random_bool(scenario.cluster.random_knobs) {
-        return Knobs::drawn(|low, high| rng.random_range(low..=high));
+        return Knobs::randomized(|low, high| rng.random_range(low..=high));
     }
     // Defaults, except for sizes that a run of seconds would never reach, or that its disk could
     // not hold.

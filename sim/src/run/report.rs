@@ -37,7 +37,7 @@ pub struct Report {
     pub events: u64,
     /// Length of the run, virtual milliseconds.
     pub virtual_ms: u64,
-    /// Processor time of the run's process, microseconds; set by the runner. Not part of the hash,
+    /// CPU time of the run's process, microseconds; set by the runner. Not part of the hash,
     /// and different in each run.
     pub cpu_us: u64,
     /// Polls of the tasks of managers and workers.

@@ -9,7 +9,7 @@ use super::{Traffic, lock};
 use crate::cluster::Cluster;
 use crate::env::clock::EPOCH_MS;
 use crate::trace::{Level, Recorder};
-use identity::ca::BACKDATED;
+use identity::ca::CLOCK_SKEW_MARGIN;
 use identity::{Identity, PrivateKey, SigningRequest, Subject};
 use manager::acme::{CertificateAuthority, Failure, Pending};
 use proxy::Table;
@@ -283,7 +283,7 @@ impl SimCa {
         let (ledger, rng) = (&mut self.traffic.state().authority, &mut *lock(&self.rng));
         let due = self.recorder.now()
             + if ledger.is_calm {
-                BACKDATED / 2
+                CLOCK_SKEW_MARGIN / 2
             } else {
                 DUE_AFTER
             };
@@ -292,7 +292,7 @@ impl SimCa {
             subject: Subject::User(host.parse().map_err(Failure::new)?),
         };
         // Its whole life is the time by which it is backdated.
-        let until_ms = wall_ms(due + BACKDATED / 3);
+        let until_ms = wall_ms(due + CLOCK_SKEW_MARGIN / 3);
         let signer = identity::CertificateAuthority::new(PrivateKey::generate(rng));
         let certificate = signer.issue(&request, &holder, Duration::ZERO, until_ms, rng);
         let pem = identity::credentials::pem("CERTIFICATE", certificate.der());

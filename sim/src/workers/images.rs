@@ -18,7 +18,7 @@ use service::uploaded;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use worker::image_cache::{Cache, DiskSpace, Image, ImageUse, Need, Trigger};
+use worker::image_cache::{Cache, DiskSpace, Image, ImagePriority, ImageUse, Trigger};
 use worker::image_peers::{BlobPart, ImagePeers};
 use worker::task::types::ExecutorError;
 use worker::tree::Usage;
@@ -123,7 +123,8 @@ impl Images {
 
     /// Whether a planted bug reports a preparation as ready without a pull.
     pub(super) fn skips_preparation(&self, host: &str, image: &str) -> bool {
-        let is_current = || self.with(host, |store| store.need_of(image)) == Some(Need::Current);
+        let is_current =
+            || self.with(host, |store| store.need_of(image)) == Some(ImagePriority::Current);
         match self.bug {
             Some(MachineBug::ReadyBeforePull) => is_current(),
             Some(MachineBug::UploadNotCopied) => is_uploaded(image) && !is_current(),
@@ -188,7 +189,7 @@ impl Images {
 
     pub(super) fn retain(&self, host: &str, mut uses: Vec<ImageUse>) {
         if self.bug == Some(MachineBug::StandbyCollected) {
-            uses.retain(|used| used.need != Need::Standby);
+            uses.retain(|used| used.need != ImagePriority::Standby);
         }
         self.with(host, |store| {
             store.uses = Some(uses);
@@ -207,9 +208,9 @@ impl Store {
             .extend([image, SHARED_LAYER].map(str::to_owned));
     }
 
-    fn need_of(&self, image: &str) -> Option<Need> {
+    fn need_of(&self, image: &str) -> Option<ImagePriority> {
         let Some(uses) = &self.uses else {
-            return Some(Need::Current);
+            return Some(ImagePriority::Current);
         };
         let own = uses.iter().filter(|used| used.image == image);
         own.map(|used| used.need).max()
@@ -220,10 +221,15 @@ impl Store {
         if self.full_until <= now() {
             return true;
         }
-        let (need, bytes) = (self.need_of(image).unwrap_or(Need::Current), ENTRY_BYTES);
+        let (need, bytes) = (
+            self.need_of(image).unwrap_or(ImagePriority::Current),
+            ENTRY_BYTES,
+        );
         let mut deleted = self.collect(Trigger::Pull { need, bytes });
         let disk = full_disk(deleted.len() as u64 * ENTRY_BYTES);
-        deleted.retain(|old| need > Need::Standby && self.need_of(old) == Some(Need::Standby));
+        deleted.retain(|old| {
+            need > ImagePriority::Standby && self.need_of(old) == Some(ImagePriority::Standby)
+        });
         if !deleted.is_empty() {
             self.evictions.notify_one();
         }
@@ -240,7 +246,7 @@ impl Store {
         for entry in &self.entries {
             cache.sizes.insert(entry.clone(), usage(ENTRY_BYTES));
             if entry != SHARED_LAYER {
-                let held = self.held.contains(entry).then_some(Need::Rollback);
+                let held = self.held.contains(entry).then_some(ImagePriority::Rollback);
                 cache.images.push(Image {
                     entries: vec![entry.clone(), SHARED_LAYER.to_owned()],
                     need: self.need_of(entry).max(held),

@@ -377,7 +377,7 @@ pub fn expected_workers(cluster: &Cluster, state: &ClusterState) -> Vec<String> 
 
 pub async fn run_scenario_command(cluster: &Cluster, table: toml::Table) {
     let read = serde_json::to_value(table).map_err(|error| error.to_string());
-    match read.and_then(|given| ClusterCommand::from_person(&given)) {
+    match read.and_then(|given| ClusterCommand::from_user_input(&given)) {
         Ok(wanted) => {
             if let ClusterCommand::Fleet(Command::WorkerRemove { name, force: true }) = &wanted {
                 cluster.process_log.declare_dead(name);

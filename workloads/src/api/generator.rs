@@ -398,7 +398,7 @@ impl Generator {
         }
         if let Some(pem) = body["certificate"].as_str() {
             caller.certificate = Some(
-                Credentials::from_answer(self.private_key.clone(), pem)
+                Credentials::from_response(self.private_key.clone(), pem)
                     .expect("the certificate is for this key"),
             );
         }

@@ -20,7 +20,7 @@ use tls::{Expected, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Longest answer that a client accepts, bytes.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// Port of the listener for Kafka clients.
 pub const PORT: u16 = 9092;
@@ -372,7 +372,7 @@ impl Connection {
     /// The next response, behind its header.
     async fn read(&mut self, key: i16) -> Option<Reader> {
         let length = usize::try_from(self.stream.read_i32().await.ok()?).ok();
-        let mut bytes = vec![0; length.filter(|length| *length <= ANSWER_BYTES_MAX)?];
+        let mut bytes = vec![0; length.filter(|length| *length <= RESPONSE_BYTES_MAX)?];
         self.stream.read_exact(&mut bytes).await.ok()?;
         let (number, version) = self.waiting.pop_front()?;
         let mut reader = Reader::new(Bytes::from(bytes), version, api(key).is_flexible(version));

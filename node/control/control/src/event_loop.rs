@@ -19,7 +19,7 @@ use host::groups::GroupRequest;
 use host::groups::log::GroupsLog;
 use host::groups::set::GroupSet;
 use host::limits::disk::DiskState;
-use host::limits::stall::{ANNOUNCEMENT, SLOW};
+use host::limits::stall::{LEADER_ANNOUNCEMENT_TIME, SLOW};
 use host::log_writer::{LogWriter, Persisted, WriteResult};
 use host::snapshots::files::SnapshotFiles;
 use host::{Ended, Host, TaskResult};
@@ -356,7 +356,7 @@ impl EventLoop {
                 // This affects only partitions whose leadership was won after the last contact. If
                 // the control group has no leader anywhere, transferring the others would only
                 // interrupt their writes.
-                let since = since.plus(ANNOUNCEMENT);
+                let since = since.plus(LEADER_ANNOUNCEMENT_TIME);
                 self.groups.on_control_stalled(host, since);
             }
         }
@@ -383,7 +383,7 @@ impl EventLoop {
     fn on_applied(&mut self, mut applied: Applied<ControlState>, took: Duration) {
         let (control, host) = (&mut self.control, &mut self.host);
         let is_read_short = applied.changes.is_read_short;
-        host.disk.set_reads_short(is_read_short, host.now());
+        host.disk.set_reads_failing(is_read_short, host.now());
         // Nothing was applied, so the replica must not hear of it. The applier retries by itself.
         if applied.shortage.is_some() {
             if !is_read_short {
@@ -463,7 +463,7 @@ impl EventLoop {
         if end.poisoned {
             // Record what was lost before exiting. A log that lacks acknowledged entries looks
             // intact, and the next start would vote with it.
-            self.control.give_up_damaged_store().await;
+            self.control.abandon_corrupt_store().await;
             self.host.record_lost_entries().await;
             self.host.record_lost_groups_log(&mut self.results).await;
             return end;

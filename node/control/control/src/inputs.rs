@@ -13,7 +13,7 @@ use base::types::CONTROL_GROUP;
 use host::TaskResult;
 use host::applier::Batch;
 use host::groups::GroupRequest;
-use host::limits::stall::{Pace, SLOW};
+use host::limits::stall::{ApplyProgress, SLOW};
 use host::log_writer::{WriteResult, write_ended};
 use manager_api::Request;
 use tokio::sync::watch;
@@ -142,7 +142,7 @@ impl EventLoop {
                 let (control, now) = (&self.control.group, host.now());
                 let is_leaderless = control.replica.leaderless_since(SLOW, now).is_some();
                 let pace = if is_leaderless || self.control.cannot_call_leader(now) {
-                    Pace::Slow
+                    ApplyProgress::Slow
                 } else {
                     control.applier.pace(now)
                 };

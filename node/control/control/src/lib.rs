@@ -119,7 +119,7 @@ pub struct Setup {
 
 /// A replica that does not run yet, and what others need of it.
 pub struct Prepared {
-    pub replica: Unstarted,
+    pub replica: UnstartedReplica,
     pub handle: Handle,
     /// Creates, uses and removes groups besides the control group.
     pub groups: Groups,
@@ -130,7 +130,7 @@ pub struct Prepared {
 }
 
 /// A replica that does not run yet. Requests to its handle wait.
-pub struct Unstarted {
+pub struct UnstartedReplica {
     shared: Shared,
     requests: mpsc::Receiver<Request>,
     group_requests: mpsc::Receiver<GroupRequest>,
@@ -215,7 +215,7 @@ pub fn prepare(setup: Setup) -> Prepared {
         manager,
         stop: handle.subscribe_stop(),
     };
-    let replica = Unstarted {
+    let replica = UnstartedReplica {
         shared,
         requests: request_queue,
         group_requests: group_request_queue,
@@ -231,10 +231,10 @@ pub fn prepare(setup: Setup) -> Prepared {
     }
 }
 
-impl Unstarted {
+impl UnstartedReplica {
     /// Runs the replica to its end, and stops the tasks of the node.
     pub async fn run(self) -> Ended {
-        let Unstarted {
+        let UnstartedReplica {
             shared,
             requests,
             group_requests,

@@ -28,7 +28,7 @@ use host::datadir::{
 use host::groups::log as groups_log;
 use host::log_writer::{founding_records, wal_options};
 use host::recovered_log::{
-    ControlLog, continues_snapshot, is_whole, lacks_snapshot, last_index, term_at,
+    ControlLog, continues_snapshot, is_whole, last_index, missing_snapshot_reason, term_at,
 };
 use manager_api::Request;
 use prost::Message;
@@ -517,7 +517,7 @@ pub fn recover(
 
 /// The start fails for a `reason` that is no damage of `store`, so it does not count against it.
 fn excuse(store: &Store, reason: String) -> RecoveryError {
-    drop(store.excuse_start()); // The first error is the one to return.
+    drop(store.discard_start_attempt()); // The first error is the one to return.
     RecoveryError::Failed(reason)
 }
 
@@ -622,7 +622,7 @@ fn open_store(
         found = Some(store);
     }
     let Some(store) = found else {
-        return Err(RecoveryError::Lost(lacks_snapshot(group)));
+        return Err(RecoveryError::Lost(missing_snapshot_reason(group)));
     };
     // Otherwise they would count as kept snapshots.
     for path in &bad {

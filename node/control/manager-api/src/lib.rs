@@ -32,7 +32,7 @@ pub mod testing;
 pub mod watches;
 
 pub use refusal::refusal;
-pub use security::authentication::Checked;
+pub use security::authentication::CheckedState;
 pub use security::put_secret::check_secret;
 
 use crate::backup::SnapshotReader;

@@ -49,7 +49,7 @@ impl Access {
     }
 
     /// Whether other connections are accepted than in the state `before`.
-    pub fn accepts_others_than(&self, before: &Access) -> bool {
+    pub fn accept_policy_differs(&self, before: &Access) -> bool {
         self.settings != before.settings || self.revocations != before.revocations
     }
 

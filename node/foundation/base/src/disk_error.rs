@@ -5,7 +5,7 @@ use std::io;
 
 /// True if a resource ran out that may be available again soon: space, quota, file descriptors or
 /// memory. The data is not affected.
-pub fn is_shortage(error: &io::Error) -> bool {
+pub fn is_resource_exhausted(error: &io::Error) -> bool {
     let out = [
         Errno::NOSPC,
         Errno::DQUOT,
@@ -37,13 +37,13 @@ mod tests {
     fn a_shortage_is_not_damage() {
         let error = |errno: Errno| io::Error::from(errno);
         for errno in [Errno::NOSPC, Errno::MFILE, Errno::NFILE, Errno::NOMEM] {
-            assert!(is_shortage(&error(errno)) && !is_unreadable(&error(errno)));
+            assert!(is_resource_exhausted(&error(errno)) && !is_unreadable(&error(errno)));
         }
         for errno in [Errno::IO, Errno::BADMSG, Errno::UCLEAN] {
-            assert!(is_unreadable(&error(errno)) && !is_shortage(&error(errno)));
+            assert!(is_unreadable(&error(errno)) && !is_resource_exhausted(&error(errno)));
         }
         let other = io::Error::other("no errno");
-        assert!(!is_shortage(&other) && !is_unreadable(&other));
+        assert!(!is_resource_exhausted(&other) && !is_unreadable(&other));
         assert!(!is_unreadable(&error(Errno::ACCESS)));
     }
 }

@@ -83,7 +83,7 @@ macro_rules! knobs {
         impl Knobs {
             /// Draws every knob from its simulation range: `draw(low, high)` returns a number in
             /// `low..=high`.
-            pub fn drawn(mut draw: impl FnMut(u64, u64) -> u64) -> Self {
+            pub fn randomized(mut draw: impl FnMut(u64, u64) -> u64) -> Self {
                 $(let $name = { let range: (u64, u64) = $range; draw(range.0, range.1) };)*
                 Knobs { $($name: FromDraw::from_draw($name),)* }
             }

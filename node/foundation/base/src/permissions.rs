@@ -65,7 +65,7 @@ fn restrict_entry(entry: &fs::DirEntry) -> io::Result<()> {
 }
 
 /// Makes the owner of `dir` the owner of everything in it.
-pub fn give_to_owner(dir: &Path) -> io::Result<()> {
+pub fn chown_to_dir_owner(dir: &Path) -> io::Result<()> {
     let found = fs::metadata(dir)?;
     give_entries(dir, found.uid(), found.gid())
 }

@@ -207,7 +207,7 @@ impl ApiKey {
     }
 
     /// Whether nobody can use the key any more.
-    pub fn has_ended(&self, now_ms: u64) -> bool {
+    pub fn is_expired_or_revoked(&self, now_ms: u64) -> bool {
         self.check_state(now_ms).is_err()
     }
 

@@ -42,7 +42,7 @@ pub const USER_LIFETIME: Duration = Duration::from_hours(24);
 /// Maximum lifetime of a person's certificate.
 pub const USER_LIFETIME_MAX: Duration = Duration::from_hours(366 * 24);
 /// Certificates are valid from a while before they are issued, for holders whose clocks are slow.
-pub const BACKDATED: Duration = Duration::from_hours(1);
+pub const CLOCK_SKEW_MARGIN: Duration = Duration::from_hours(1);
 
 /// For TLS servers and clients.
 const SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
@@ -125,7 +125,7 @@ impl CertificateAuthority {
         } else {
             user_lifetime.min(USER_LIFETIME_MAX)
         };
-        let from = Duration::from_millis(now_ms).saturating_sub(BACKDATED);
+        let from = Duration::from_millis(now_ms).saturating_sub(CLOCK_SKEW_MARGIN);
         let until = Duration::from_millis(now_ms).saturating_add(lifetime);
         let profile = HolderProfile {
             issuer: ca_name(self.key.fingerprint()),

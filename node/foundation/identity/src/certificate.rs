@@ -136,19 +136,19 @@ impl Certificate {
     }
 
     /// Whether `authority` is named as the issuer. The signature is not checked.
-    pub fn names_issuer(&self, authority: &Certificate) -> bool {
+    pub fn claims_issuer(&self, authority: &Certificate) -> bool {
         self.0.issuer == authority.0.subject
     }
 
-    /// As [`Certificate::names_issuer`], for the CA with this fingerprint.
-    pub fn names_issuer_key(&self, authority: Fingerprint) -> bool {
+    /// As [`Certificate::claims_issuer`], for the CA with this fingerprint.
+    pub fn claims_issuer_key(&self, authority: Fingerprint) -> bool {
         let name = crate::ca::ca_name(authority).to_der();
         name.is_ok_and(|name| name == self.0.issuer)
     }
 
     /// Whether this is the certificate of a CA that issued it itself.
     pub fn is_root(&self) -> bool {
-        self.is_ca() && self.names_issuer(self)
+        self.is_ca() && self.claims_issuer(self)
     }
 }
 

@@ -46,7 +46,7 @@ impl Credentials {
         if identity.cluster != trust.cluster {
             return Err(wrong("the certificate is for another cluster"));
         }
-        if !trust.roots().any(|root| certificate.names_issuer(root)) {
+        if !trust.roots().any(|root| certificate.claims_issuer(root)) {
             return Err(wrong("the certificate was issued by an unknown CA"));
         }
         Ok(Credentials {
@@ -56,8 +56,8 @@ impl Credentials {
         })
     }
 
-    /// Puts together the private key and what a manager answered: see [`answer_pem`].
-    pub fn from_answer(key: PrivateKey, answer: &str) -> Result<Self, Malformed> {
+    /// Puts together the private key and what a manager answered: see [`response_pem`].
+    pub fn from_response(key: PrivateKey, answer: &str) -> Result<Self, Malformed> {
         let key = Zeroizing::new(pem("PRIVATE KEY", &key.to_der()));
         let text = Zeroizing::new(format!("{}{answer}", *key));
         Credentials::from_pem(text.as_bytes())
@@ -154,7 +154,7 @@ impl Credentials {
 }
 
 /// What a manager answers to a signing request: the certificate, then the CAs.
-pub fn answer_pem(certificate: &Certificate, trust: &TrustBundle) -> String {
+pub fn response_pem(certificate: &Certificate, trust: &TrustBundle) -> String {
     pem("CERTIFICATE", certificate.der()) + &trust.to_pem()
 }
 

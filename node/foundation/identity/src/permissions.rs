@@ -371,7 +371,7 @@ impl Grants {
     }
 
     /// Whether they would give the role for a new object with this name, in some stack or in none.
-    pub fn could_name(&self, role: Role, kind: Kind, name: &str) -> bool {
+    pub fn permits_new_name(&self, role: Role, kind: Kind, name: &str) -> bool {
         let ends = name
             .match_indices('-')
             .take_while(|(end, _)| *end <= STACK_NAME_BYTES_MAX);

@@ -181,7 +181,7 @@ impl TrustBundle {
     /// Whether `certificate` names the current CA as its issuer. If not, it must be renewed
     /// before the rotation ends.
     pub fn is_current_issuer(&self, certificate: &Certificate) -> bool {
-        certificate.names_issuer(&self.root)
+        certificate.claims_issuer(&self.root)
     }
 
     /// Verifies the certificate that a peer sent, with the others that it sent.

@@ -211,7 +211,7 @@ impl Account {
 
 /// Runs `work` within the turns of its owner, which `account` names before each poll. So a caller
 /// with many expensive requests delays the others by one of them at a time, and not by all.
-pub async fn in_turns<T>(account: impl Fn() -> Account, work: impl Future<Output = T>) -> T {
+pub async fn run_fairly<T>(account: impl Fn() -> Account, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     let mut waiting = None;
     poll_fn(|context| {
@@ -517,7 +517,7 @@ mod tests {
                 std::thread::sleep(TURN);
                 lock(&order).push(number);
             };
-            tasks.spawn_unfinished(in_turns(move || account.clone(), work));
+            tasks.spawn_unfinished(run_fairly(move || account.clone(), work));
         }
         tasks.finish().await;
         assert_eq!(*lock(&order), [0, 4, 1, 2, 3]);

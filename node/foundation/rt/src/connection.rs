@@ -9,7 +9,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 
 /// Size limit of a response that is read whole, bytes: a full page of the largest values in base64.
-const ANSWER_BYTES_MAX: usize = 1 << 30;
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// A request body.
 pub type Outgoing = Full<Bytes>;
@@ -65,7 +65,7 @@ impl Connection {
     ) -> Result<RawResponse, Failure> {
         let answer = self.start(request).await?;
         let (head, body) = answer.into_parts();
-        let whole = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+        let whole = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
         let body = whole.map_err(|error| Failure {
             sent: true,
             reason: with_cause(&*error),

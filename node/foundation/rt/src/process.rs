@@ -21,7 +21,7 @@ pub struct Usage {
     pub rss_bytes: Option<u64>,
 }
 
-/// Processor time of a thread since it started.
+/// CPU time of a thread since it started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ThreadUsage {
     pub id: u32,
@@ -80,13 +80,13 @@ impl ContainerRuntime {
 /// A profile in the format of `pprof`, or why there is none.
 pub type Profile = Result<Vec<u8>, String>;
 /// Ends the sampling of a profile, also when it is dropped.
-pub type EndProfile = Box<dyn FnOnce() -> Profile + Send>;
+pub type ProfileGuard = Box<dyn FnOnce() -> Profile + Send>;
 
 /// Makes profiles of the process. Its functions belong into jobs of an I/O thread.
 #[derive(Clone, Copy)]
 pub struct Profiler {
     /// Begins to sample the stacks of threads that use the processor.
-    pub begin_cpu: fn() -> Result<EndProfile, String>,
+    pub begin_cpu: fn() -> Result<ProfileGuard, String>,
     /// The stacks that have allocated the memory in use.
     pub heap: fn() -> Profile,
 }

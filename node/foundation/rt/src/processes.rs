@@ -72,7 +72,7 @@ pub struct Command {
     /// Marker by which the process is found again; none if empty.
     pub mark: String,
     /// When the process is killed automatically.
-    pub kill_with: KillWith,
+    pub kill_with: KillTrigger,
     /// A command that ends what a tied process has started outside of its process group (a
     /// container). The watchdog retries it until it succeeds. None if empty.
     pub cleanup: Vec<String>,
@@ -85,7 +85,7 @@ pub struct Command {
 
 /// When a process is killed automatically, without a signal from the worker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum KillWith {
+pub enum KillTrigger {
     /// Never: it continues when the worker ends.
     #[default]
     None,
@@ -160,7 +160,7 @@ pub struct MarkedProcess {
 /// What a process and its descendants use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Processor time since the start, with that of children that have ended.
+    /// CPU time since the start, with that of children that have ended.
     pub cpu_ms: u64,
     /// Resident memory. Files and shared memory count only for the process that has most of them.
     pub memory_bytes: u64,

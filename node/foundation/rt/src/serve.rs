@@ -10,7 +10,7 @@
 //! - An owner with too many connections is refused by [`Connection::identify`], so that the
 //!   protocol can say why. Its other connections are never evicted.
 
-use crate::budget::{Account, Budget, in_turns};
+use crate::budget::{Account, Budget, run_fairly};
 use crate::net::Listener;
 use crate::{Stream, TaskGroup};
 use base::sync::lock;
@@ -94,7 +94,7 @@ impl Port {
             let work = Box::pin(serve(stream, connection.clone()));
             tasks.spawn(async move {
                 let Open { port, evicted, .. } = &*connection.0;
-                let work = connection.in_turns(work);
+                let work = connection.run_fairly(work);
                 evicted.run_until_cancelled(work).await;
                 // Calls may outlive their connection.
                 lock(&port.table).remove(&connection.0);
@@ -237,7 +237,7 @@ impl Connection {
         lock(&self.0.caller).1.clone()
     }
 
-    pub fn is_stranger(&self) -> bool {
+    pub fn is_unauthenticated(&self) -> bool {
         lock(&self.0.caller).0 == Stage::Stranger
     }
 
@@ -279,8 +279,8 @@ impl Connection {
     }
 
     /// Runs a further task of this connection within the turns of its owner.
-    pub async fn in_turns<T>(&self, work: impl Future<Output = T>) -> T {
-        in_turns(|| self.account(), work).await
+    pub async fn run_fairly<T>(&self, work: impl Future<Output = T>) -> T {
+        run_fairly(|| self.account(), work).await
     }
 }
 

@@ -27,7 +27,7 @@ pub mod worker;
 pub use clients::{Outcomes, RequestKind};
 pub use metrics::Histogram;
 pub use page::Page;
-pub use streams::{CopyLag, LedPartition, StreamReport};
+pub use streams::{LedPartition, ReplicationLag, StreamReport};
 pub use table::Values;
 
 use base::sync::lock;

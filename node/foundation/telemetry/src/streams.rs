@@ -33,12 +33,12 @@ pub struct StreamReport {
     /// Unread records by group and topic.
     pub lags: BTreeMap<(String, String), u64>,
     /// On a standby site: the followed topics, by name.
-    pub copies: BTreeMap<String, CopyLag>,
+    pub copies: BTreeMap<String, ReplicationLag>,
 }
 
 /// What a standby site lacks of a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CopyLag {
+pub struct ReplicationLag {
     pub records: u64,
     pub bytes: u64,
     /// None before the first complete copy.
@@ -145,7 +145,7 @@ pub(crate) mod tests {
             is_under_replicated: true,
         };
         let lag = (("readers".to_owned(), "orders".to_owned()), 6);
-        let copy = CopyLag {
+        let copy = ReplicationLag {
             records: 3,
             bytes: 70,
             age_ms: Some(1_500),

@@ -75,7 +75,8 @@ impl ClientCertificate {
                 key.check_secret_id(&secret, now_ms).ok().map(|()| key)
             }
             ClientCertificate::External { name, key_id } => {
-                let fits = |key: &&ApiKey| key.user.as_str() == name && !key.has_ended(now_ms);
+                let fits =
+                    |key: &&ApiKey| key.user.as_str() == name && !key.is_expired_or_revoked(now_ms);
                 let mut key_id = lock(key_id);
                 let oldest = || keys.values().filter(fits).min_by_key(|key| key.created_ms);
                 let key = keys.get(&*key_id).filter(fits).or_else(oldest)?;

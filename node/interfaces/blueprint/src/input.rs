@@ -376,7 +376,7 @@ impl Blueprint {
             .dependencies
             .into_iter()
             .filter(|link| link.condition == Condition::Completed);
-        self.leave_out_jobs(&Vec::from_iter(jobs.map(|link| link.needs)));
+        self.remove_jobs(&Vec::from_iter(jobs.map(|link| link.needs)));
     }
 
     /// A built-in service has no replicas, and is not rehearsed. So its gaps go to its callers.

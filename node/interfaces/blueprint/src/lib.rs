@@ -108,7 +108,7 @@ pub struct Service {
     pub is_process: bool,
     /// Whether it mounts files or devices of its worker, which may explain its constraints.
     pub has_host_mounts: bool,
-    pub assumed: Assumed,
+    pub assumed: AssumedConstraints,
     /// Its name in the Compose file, if that does not follow from its name in the cluster.
     pub compose_name: Option<String>,
     /// Why the configuration of its image is missing from `spec`.
@@ -119,7 +119,7 @@ pub struct Service {
 
 /// The constraints of a service that none of the machines of `--machines COUNT` meets.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Assumed {
+pub struct AssumedConstraints {
     /// As the user wrote them. [`Service::spec`] lacks them.
     pub constraints: Vec<String>,
     /// The constraint that it has instead. `None`: every machine is assumed to meet them.
@@ -201,7 +201,7 @@ impl Blueprint {
 
     /// Removes the jobs with these names, and those with a schedule: nobody calls them. Then
     /// drops what refers to nothing.
-    pub fn leave_out_jobs(&mut self, jobs: &[String]) {
+    pub fn remove_jobs(&mut self, jobs: &[String]) {
         let is_job = |Service { spec, .. }: &mut Service| {
             spec.schedule.is_some() || jobs.contains(&spec.name)
         };
@@ -240,7 +240,7 @@ impl Service {
             host_network: spec.container.host_network,
             is_process: spec.image.is_none() && spec.builtin.is_none(),
             has_host_mounts: advice::has_host_mounts(spec),
-            assumed: Assumed::default(),
+            assumed: AssumedConstraints::default(),
             compose_name: None,
             unread_image: None,
             gaps: Vec::from_iter(spec.builtin.is_some().then_some(builtin)),

@@ -41,7 +41,7 @@ pub const ALIASES: &[(&[&str], &[&str])] = &[
 ];
 
 /// First words of commands that do not exist here, and what to do instead.
-pub const ANSWERS: &[(&[&str], &str)] = &[
+pub const COMMAND_HINTS: &[(&[&str], &str)] = &[
     (
         &["cluster", "init"],
         "`seaworthy init`; or with a configuration file: seaworthy server --config node.toml",
@@ -278,7 +278,7 @@ pub fn answer(args: &[String], error: &clap::Error) -> Option<String> {
     let fits = |words: &[&str]| typed.len() >= words.len() && typed.iter().zip(words).all(same);
     match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::InvalidSubcommand, _) => {
-            let (_, answer) = ANSWERS.iter().find(|(words, _)| fits(words))?;
+            let (_, answer) = COMMAND_HINTS.iter().find(|(words, _)| fits(words))?;
             Some(format!("there is no such command. Instead: {answer}\n"))
         }
         (ErrorKind::UnknownArgument, Some(ContextValue::String(unknown))) => {
@@ -336,7 +336,7 @@ mod tests {
         for (typed, meant) in ALIASES {
             assert!(exists(meant), "{typed:?}: {meant:?}");
         }
-        for (typed, _) in ANSWERS {
+        for (typed, _) in COMMAND_HINTS {
             assert!(!exists(typed), "{typed:?} exists");
         }
     }

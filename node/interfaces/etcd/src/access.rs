@@ -13,7 +13,7 @@ use http::HeaderMap;
 use identity::permissions::{Kind, Object, Permission, Role, prefix_of_keys};
 use identity::{Grants, Needed, admin_key, api_key};
 use kv::Access;
-use manager_api::Checked;
+use manager_api::CheckedState;
 use rt::budget::Account;
 use rt::serve::Connection;
 use std::sync::Arc;
@@ -153,7 +153,7 @@ impl Call {
 
     /// Finds out again what the caller may do: streams live longer than keys.
     pub(crate) fn check_again(&mut self) -> Result<(), Status> {
-        self.checked = Checked::now(&self.node.handle);
+        self.checked = CheckedState::now(&self.node.handle);
         self.grants = self.node.grants(&self.client, &self.credential)?;
         Ok(())
     }

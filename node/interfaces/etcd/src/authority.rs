@@ -53,7 +53,7 @@ impl<S> AnyAuthority<S> {
     }
 
     fn poll_allowed(&mut self, cx: &Context<'_>) -> Poll<io::Result<()>> {
-        self.stranger.take_if(|client| !client.is_stranger());
+        self.stranger.take_if(|client| !client.is_unauthenticated());
         if self.stranger.is_none() || self.frames.data_frames <= STRANGER_FRAMES_MAX {
             return Poll::Ready(Ok(()));
         }

@@ -179,7 +179,7 @@ async fn respond(
         }
         (&Method::GET, None) if path == "/metrics" => {
             let credential = Credential::of(&head.headers, &handshake);
-            let metrics = client.in_turns(health::metrics(&node, &client, &credential));
+            let metrics = client.run_fairly(health::metrics(&node, &client, &credential));
             return Ok(text(StatusCode::OK, metrics.await?));
         }
         (&Method::GET, None) if path == "/version" => {

@@ -59,7 +59,7 @@ use base::config::Limits;
 use base::error::{self, Error};
 use base::types::Consistency;
 use identity::Grants;
-use manager_api::{Checked, Handle};
+use manager_api::{CheckedState, Handle};
 use rt::budget::{Account, Budget, Reservation};
 use rt::pool::Pool;
 use rt::serve::Connection;
@@ -109,7 +109,7 @@ struct Call {
     /// What the caller may do.
     grants: Grants,
     /// The state that says so.
-    checked: Checked,
+    checked: CheckedState,
     /// The client wants an error if there is no leader.
     requires_leader: bool,
     /// Whose memory it uses.

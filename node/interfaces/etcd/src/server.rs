@@ -245,7 +245,7 @@ async fn serve_calls(
         let (request, respond) = call.map_err(|error| error.to_string())?;
         // Before a call starts: that would keep the memory of all streams.
         let credential = || Credential::of(request.headers(), handshake);
-        if client.is_stranger() && node.grants(client, &credential()).is_err() {
+        if client.is_unauthenticated() && node.grants(client, &credential()).is_err() {
             stranger_calls += 1;
             if connection.num_wired_streams().max(stranger_calls) > STRANGER_CALLS_MAX {
                 return Err("too many requests without a valid API key".to_owned());
@@ -262,7 +262,7 @@ async fn serve_calls(
             memory = Some(reserved.map_err(|error| error.to_string())?);
             streams_max = streams;
         }
-        if !is_wide && !client.is_stranger() {
+        if !is_wide && !client.is_unauthenticated() {
             connection.set_target_window_size(WINDOW_BYTES);
             is_wide = true;
         }

@@ -8,7 +8,7 @@ use crate::status::{CALL_EVICTED, Code, STOPPED, Status};
 use crate::{Call, Node, auth, cluster, election, health, kv, lease, snapshot, txn, watch};
 use http::HeaderMap;
 use identity::Grants;
-use manager_api::Checked;
+use manager_api::CheckedState;
 use rt::TaskGroup;
 use rt::budget::{Account, Purpose, Reservation, SMALL_BYTES};
 use rt::net::BoxFuture;
@@ -118,7 +118,7 @@ pub(crate) fn start(
                 (grants, place),
                 streams,
             );
-            client.in_turns(Box::pin(serving)).await
+            client.run_fairly(Box::pin(serving)).await
         };
         let code = result.as_ref().err().map_or(0, |status| status.code as i16);
         let took = (!WAITING.contains(&name)).then(|| node.clock.now().since(began));
@@ -214,7 +214,7 @@ async fn dispatch(
         place.account.clone()
     };
     let mut call = Call {
-        checked: Checked::now(&node.handle),
+        checked: CheckedState::now(&node.handle),
         grants,
         client: client.clone(),
         credential: metadata.credential,

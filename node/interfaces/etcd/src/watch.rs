@@ -38,7 +38,7 @@ const WATCH_BYTES: usize = 768;
 const YIELD_EVENTS: usize = 10_000;
 /// An answer ends after the event that makes it exceed this size, bytes. Several client libraries
 /// refuse answers above 4 MiB.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Pause before history is read again after an error that passes.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A stream that requires a leader ends after this time without one, as in etcd. Its client then
@@ -626,7 +626,7 @@ fn answers(events: Vec<Event>, accepts_fragments: bool) -> Vec<(Vec<Event>, bool
     let (mut answer, mut bytes) = (Vec::new(), 0);
     for event in events {
         let is_within = answer.last().map(revision) == Some(revision(&event));
-        if bytes >= ANSWER_BYTES_MAX && (accepts_fragments || !is_within) {
+        if bytes >= RESPONSE_BYTES_MAX && (accepts_fragments || !is_within) {
             answers.push((std::mem::take(&mut answer), is_within));
             bytes = 0;
         }

@@ -5,7 +5,7 @@
 use std::fmt;
 
 /// The number of crashes that make a loop.
-pub const CRASHES: usize = 3;
+pub const CRASH_LOOP_THRESHOLD: usize = 3;
 /// Crashes that are further apart are unrelated.
 pub const INTERVAL_MS_MAX: u64 = 300_000;
 const STABLE_MS_MIN: u64 = 60_000;
@@ -19,7 +19,7 @@ pub struct CrashLoop {
 impl CrashLoop {
     /// `crashes_ms` are times in ascending order, and `quiet_ms` has passed since the last one.
     pub fn detect(crashes_ms: &[u64], quiet_ms: u64) -> Option<Self> {
-        let pairs = crashes_ms.last_chunk::<CRASHES>()?.windows(2);
+        let pairs = crashes_ms.last_chunk::<CRASH_LOOP_THRESHOLD>()?.windows(2);
         let interval_ms = pairs.map(|pair| pair[1].abs_diff(pair[0])).max()?;
         let found = CrashLoop { interval_ms };
         (interval_ms <= INTERVAL_MS_MAX && quiet_ms < found.stable_ms()).then_some(found)

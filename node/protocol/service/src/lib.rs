@@ -67,10 +67,10 @@ pub fn name_and_slot(name: &str) -> Option<(&str, u64)> {
 }
 
 /// Follows the name of a stack in the names of the secrets that `apply` uploads.
-pub const UPLOAD_MARK: &str = "-apply.";
+pub const UPLOADED_SECRET_INFIX: &str = "-apply.";
 
 /// The stack for which `apply` has uploaded a secret at feature level 1, which records no owners.
 pub fn stack_of_upload(secret: &str) -> Option<&str> {
-    let (stack, _) = secret.split_once(UPLOAD_MARK)?;
+    let (stack, _) = secret.split_once(UPLOADED_SECRET_INFIX)?;
     check::name("", stack).is_ok().then_some(stack)
 }

@@ -128,7 +128,7 @@ impl Mount {
     }
 
     /// Whether the tasks of some slot get the volume `name`.
-    pub fn can_mean(&self, name: &str) -> bool {
+    pub fn can_resolve_to(&self, name: &str) -> bool {
         if self.per_replica {
             volume_slot(name).is_some_and(|slot| self.of_slot(slot).volume == name)
         } else {

@@ -146,8 +146,8 @@ fn claim(dirs: &Dirs) -> Result<DirLock, String> {
 }
 
 /// Root restores data for managers that run as another user.
-fn give_to_owner(dir: &Path) -> Result<(), String> {
-    let given = base::permissions::give_to_owner(dir);
+fn chown_to_dir_owner(dir: &Path) -> Result<(), String> {
+    let given = base::permissions::chown_to_dir_owner(dir);
     given.map_err(|error| {
         format!(
             "cannot change the owner of files in {}: {error}",
@@ -206,7 +206,7 @@ fn begin<R: RngCore>(
     let meta = state::meta(&store).map_err(describe_error)?;
     let (keys, level) = meta.map_or((0, 1), |meta| (meta.keys, meta.level()));
     let valid = state.access.api_keys.values();
-    let valid = valid.filter(|key| !key.has_ended(new.now_ms));
+    let valid = valid.filter(|key| !key.is_expired_or_revoked(new.now_ms));
     let valid = valid.map(|key| (key.id.clone(), key.user.to_string()));
     // The manager loads the snapshot when it starts.
     drop(store);

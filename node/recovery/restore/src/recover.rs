@@ -9,7 +9,7 @@
 //! later ones. Then a directory with a damaged log can be the best one, too (`source`).
 
 use super::source::{Source, salvage};
-use super::{NewCluster, Unfinished, begin, check_level, claim, give_to_owner};
+use super::{NewCluster, Unfinished, begin, check_level, chown_to_dir_owner, claim};
 use backup::restored::{Candidate, Comparison, PossibleLoss};
 use base::knobs::Knobs;
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId};
@@ -188,7 +188,7 @@ fn is_majority(candidates: &[Candidate], voters: &[NodeId]) -> bool {
 
 /// Gives the files in an old directory to its owner. A damaged one must not end the recovery.
 fn restore_owner(dir: &Path, candidates: &[Candidate]) -> Result<(), String> {
-    match give_to_owner(dir) {
+    match chown_to_dir_owner(dir) {
         Err(error)
             if candidates
                 .iter()

@@ -10,7 +10,7 @@ use base::types::Consistency;
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, Role, Term};
 use control::testing::{Running, start};
 use host::datadir::{Dirs, read_identity_file, write_identity_file};
-use host::groups::log::{NotOpened, is_used, open_as};
+use host::groups::log::{OpenLogError, is_used, open_as};
 use kv::command::{Get, Put};
 use manager_api::Handle;
 use prost::Message;
@@ -600,7 +600,7 @@ fn the_first_start_after_a_restore_misses_the_volume_of_the_partitions() {
     let open = || open_as(&dirs, me.clone(), &[]);
     std::fs::rename(&dirs.groups, &volume).unwrap();
     assert!(is_used(&dirs));
-    assert!(matches!(open(), Err(NotOpened::Lost(_))));
+    assert!(matches!(open(), Err(OpenLogError::Lost(_))));
     std::fs::remove_dir_all(&dirs.groups).unwrap();
     std::fs::rename(&volume, &dirs.groups).unwrap();
     assert!(open().unwrap().contains_key(&group));

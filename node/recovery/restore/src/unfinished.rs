@@ -1,7 +1,7 @@
 //! A new cluster between its first and its last write: the state of the control group is on disk,
 //! and the owner of the other groups writes theirs. No manager starts from such a directory.
 
-use super::{Created, give_to_owner};
+use super::{Created, chown_to_dir_owner};
 use base::files::sync_dir;
 use base::knobs::Knobs;
 use base::types::{Incarnation, NodeId};
@@ -90,7 +90,7 @@ impl Unfinished {
             .map_err(describe_error)?;
         }
         sync_dir(&dirs.root).map_err(describe_error)?;
-        give_to_owner(&dirs.root)
+        chown_to_dir_owner(&dirs.root)
     }
 
     /// Makes the data directory usable. Each partition must have a durable state by now.
@@ -108,7 +108,7 @@ impl Unfinished {
         write_identity_file(dirs, &file)?;
         let identity = &self.identity;
         persist_identity(dirs, name, self.options, incarnation, identity, position)?;
-        give_to_owner(&dirs.root)?;
+        chown_to_dir_owner(&dirs.root)?;
         Ok(self.created)
     }
 

@@ -8,7 +8,7 @@ use base::types::{Consistency, Role};
 use cluster_types::site::Site;
 use manager_api::Handle;
 use rt::Env;
-use rt::processes::{Command, KillWith, Signal};
+use rt::processes::{Command, KillTrigger, Signal};
 use state::ClusterState;
 use state::cluster::SiteChange;
 use state::site::SiteCommand;
@@ -86,7 +86,7 @@ async fn execute(env: &Env, program: &str, site: &Site, timeout: Duration) -> Re
         env: variables
             .map(|(name, value)| (name.to_owned(), value))
             .into(),
-        kill_with: KillWith::Program,
+        kill_with: KillTrigger::Program,
         ..Command::default()
     };
     run_program(env, command, timeout).await

@@ -4,7 +4,7 @@
 //! snapshots to take share one queue, so that each sees exactly the entries before it. Only one
 //! batch runs at a time, because all replicas must apply the same entries in the same order.
 
-use crate::limits::stall::{Pace, StallTimer};
+use crate::limits::stall::{ApplyProgress, StallTimer};
 use base::knobs::Knobs;
 use base::sync::lock;
 use replica::state_machine::{Applied, Committed, StateMachine};
@@ -164,7 +164,7 @@ impl<M: StateMachine> Applier<M> {
         self.queue.is_empty() && !self.is_running()
     }
 
-    pub fn pace(&self, now: Instant) -> Pace {
+    pub fn pace(&self, now: Instant) -> ApplyProgress {
         self.stall.pace(now)
     }
 
@@ -459,7 +459,7 @@ mod tests {
         applier.push(ApplyTask::Install(PathBuf::new()));
         applier.start();
         let much_later = env.clock.now().plus(Duration::from_secs(1_000));
-        assert_eq!(applier.pace(much_later), Pace::Normal);
+        assert_eq!(applier.pace(much_later), ApplyProgress::Normal);
         let job = applier.install_job();
         drop(applier);
         assert_eq!(job.strong_count(), 1);

@@ -11,7 +11,7 @@ use crate::snapshots::files::{FetchResult, SnapshotFiles, TakenSnapshot};
 use base::types::{CONTROL_GROUP, GroupId, Index};
 use raft::eraftpb::Entry;
 use replica::state_machine::{Applied, StateMachine};
-use replica::{Effect, Input, NotTaken, Notice, Replica};
+use replica::{Effect, Input, Notice, Replica, TakeSnapshotError};
 use std::time::Duration;
 use store::snapshot;
 
@@ -55,14 +55,14 @@ impl<M: StateMachine> Group<M> {
     /// Handles corruption that was found in the state, and returns whether this member stops
     /// because of it. Outside the control group, the last copy keeps running: a partly corrupt
     /// state is better than none.
-    pub(crate) fn on_damage(&mut self, host: &mut Host, found: &str) -> bool {
+    pub(crate) fn on_corruption(&mut self, host: &mut Host, found: &str) -> bool {
         // The state is already being replaced. Counting a second loss would double the pause before
         // the next attempt.
         if self.files.is_state_lost() {
             return false;
         }
         let is_control = self.id == CONTROL_GROUP;
-        let stops = is_control || self.replica.has_other_copy(host.now());
+        let stops = is_control || self.replica.has_other_replica(host.now());
         if is_control {
             let advice = "restart this node to rebuild the store from its snapshot and log";
             self.fail(host, &format!("store: {found}; {advice}"));
@@ -204,8 +204,8 @@ impl<M: StateMachine> Group<M> {
             }
             GroupResult::SnapshotTaken(Err(error)) => {
                 // A snapshot reads the whole state, so it can be the first to find corruption.
-                if let Some(damage) = self.files.state_damage(&error)
-                    && self.on_damage(host, &damage)
+                if let Some(damage) = self.files.state_corruption(&error)
+                    && self.on_corruption(host, &damage)
                 {
                     return None;
                 }
@@ -218,9 +218,9 @@ impl<M: StateMachine> Group<M> {
                     snapshot::Error::LowSpace { .. } | snapshot::Error::NoSpace { .. }
                 );
                 Input::SnapshotTaken(Err(if is_short {
-                    NotTaken::NoSpace
+                    TakeSnapshotError::NoSpace
                 } else {
-                    NotTaken::Failed
+                    TakeSnapshotError::Failed
                 }))
             }
             GroupResult::SnapshotUnreadable(index) => Input::SnapshotUnreadable(index),
@@ -249,8 +249,8 @@ impl<M: StateMachine> Group<M> {
             }
             GroupResult::StateCorrupt(generation, found) => {
                 // A slow read may report on a state that a snapshot has replaced since.
-                if self.files.is_damage_of(generation) {
-                    self.on_damage(host, &found);
+                if self.files.is_corruption_of(generation) {
+                    self.on_corruption(host, &found);
                 }
                 return None;
             }

@@ -52,11 +52,11 @@ pub use groups::Groups;
 pub use requesters::Requesters;
 pub use shared::{Setup, Shared};
 
-use base::disk_error::is_shortage;
+use base::disk_error::is_resource_exhausted;
 use base::error::{Code, Error};
 use base::types::{CONTROL_GROUP, GroupId, Index, NodeId, Term};
 use group::GroupResult;
-use groups::log::{GroupsLog, NotOpened, OpenedLog};
+use groups::log::{GroupsLog, OpenLogError, OpenedLog};
 use limits::disk::{DiskState, DiskUse};
 use log_writer::{LogTrimmed, LogWriter};
 use raft::eraftpb::{Entry, Message};
@@ -103,7 +103,7 @@ pub enum TaskResult {
     /// The log of this group removed segments, or failed to.
     LogTrimmed(GroupId, Result<LogTrimmed, String>),
     /// The log of all groups besides the control group was opened, or not.
-    GroupsLogOpened(Box<Result<OpenedLog, NotOpened>>),
+    GroupsLogOpened(Box<Result<OpenedLog, OpenLogError>>),
     /// The space of the disk, if known.
     DiskChecked(Option<DiskUse>),
     /// The same for a volume that only groups besides the control group use.
@@ -124,7 +124,7 @@ pub struct Host {
     /// The log of all other groups.
     pub groups_log: GroupsLog,
     /// Why that log must be closed, until the event loop does it.
-    pub groups_fault: Option<NotOpened>,
+    pub groups_fault: Option<OpenLogError>,
     pub disk: DiskState,
     /// I/O thread that writes and checks whole snapshot files of the control group.
     pub snapshot_thread: IoThread,
@@ -291,7 +291,7 @@ impl Host {
     pub fn exclude(&mut self, group: GroupId, found: &str) {
         if group != CONTROL_GROUP {
             let reason = format!("group {group}: {found}");
-            return self.groups_fault = Some(NotOpened::Lost(reason));
+            return self.groups_fault = Some(OpenLogError::Lost(reason));
         }
         let reason = format!("{found}; this node must not vote");
         self.shared.transport.disconnect();
@@ -324,7 +324,7 @@ impl Host {
 /// The result of a read from the entry `first` on. A shortage says nothing about the log.
 fn read_result(first: Index, read: Result<Vec<Entry>, wal::Error>) -> GroupResult {
     match read {
-        Err(wal::Error::Open { source, .. }) if is_shortage(&source) => {
+        Err(wal::Error::Open { source, .. }) if is_resource_exhausted(&source) => {
             GroupResult::EntriesNotRead(first)
         }
         read => GroupResult::EntriesRead(first, read.unwrap_or_default()),

@@ -78,7 +78,7 @@ pub fn is_whole(group: &GroupLog) -> bool {
 }
 
 /// Why there is no state for a log that is not whole.
-pub fn lacks_snapshot(group: &GroupLog) -> String {
+pub fn missing_snapshot_reason(group: &GroupLog) -> String {
     let mark = group.snapshot.unwrap_or_default().index;
     let first = group
         .entries

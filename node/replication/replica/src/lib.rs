@@ -14,6 +14,6 @@ pub mod state_machine;
 pub mod testing;
 
 pub use replica::{
-    DiskReport, Effect, Failure, Input, NotTaken, Notice, RemovedBefore, Replica, RequestId,
-    Response, Setup, SnapshotDemand, Write,
+    DiskReport, Effect, Failure, Input, Notice, RemovedBefore, Replica, RequestId, Response, Setup,
+    SnapshotDemand, TakeSnapshotError, Write,
 };

@@ -33,7 +33,7 @@ pub trait StateMachine: Sized + Send + 'static {
     /// Loads what the machine has saved itself, and returns its position; none if there is nothing.
     /// Called once, before everything else. Unless the log has all entries of the group, a missing
     /// state cannot be rebuilt: then the machine must leave its other files as they are.
-    fn load_saved(&mut self, _is_log_whole: bool) -> Result<Option<Position>, NotLoaded> {
+    fn load_saved(&mut self, _is_log_whole: bool) -> Result<Option<Position>, LoadError> {
         Ok(None)
     }
 
@@ -58,7 +58,7 @@ pub trait StateMachine: Sized + Send + 'static {
 
 /// Why a machine cannot load what it has saved.
 #[derive(Debug)]
-pub enum NotLoaded {
+pub enum LoadError {
     /// No disk space, memory or file descriptor: try again later.
     Shortage(String),
     /// The state is damaged or missing.

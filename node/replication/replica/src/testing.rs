@@ -4,7 +4,7 @@
 #![expect(clippy::disallowed_types, reason = "a test holds up an I/O thread")]
 
 use crate::state_machine::{
-    Applied, AppliedEntry, Committed, NotLoaded, Position, SnapshotTarget, StateMachine,
+    Applied, AppliedEntry, Committed, LoadError, Position, SnapshotTarget, StateMachine,
 };
 use base::types::{ClusterId, Index, Revision, Term};
 use base::view::{Error, Scan, View};
@@ -149,10 +149,10 @@ impl StateMachine for TextMap {
     type Question = ();
     type View = TextMapView;
 
-    fn load_saved(&mut self, _is_log_whole: bool) -> Result<Option<Position>, NotLoaded> {
+    fn load_saved(&mut self, _is_log_whole: bool) -> Result<Option<Position>, LoadError> {
         if self.is_saved && self.shortages > 0 {
             self.shortages -= 1;
-            return Err(NotLoaded::Shortage("the disk is full".to_owned()));
+            return Err(LoadError::Shortage("the disk is full".to_owned()));
         }
         Ok(self.is_saved.then(|| (self.applied, self.conf.clone())))
     }

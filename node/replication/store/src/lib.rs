@@ -24,7 +24,7 @@
 //! - **Memory is bounded.** The owner runs a [`Flush`] on an I/O thread when a table is full. If
 //!   the next one fills up in the meantime, writes wait.
 //! - **Disk space is bounded.** After a flush, the owner runs the [`Merges`] on another I/O thread.
-//!   They never use up the disk. A [`SpaceKeeper`] frees the space of deleted records when it is
+//!   They never use up the disk. A [`SpaceReclaimer`] frees the space of deleted records when it is
 //!   needed.
 //!
 //! Each store has its own directory (`db-1`, `db-2`, ...), so that late clean-up of a discarded
@@ -44,10 +44,10 @@ pub mod snapshot;
 mod tests;
 mod view;
 
-pub use merges::{Reclaimed, SpaceKeeper, StoreSpace};
+pub use merges::{Reclaimed, SpaceReclaimer, StoreSpace};
 pub use view::StoreView;
 
-use base::disk_error::{is_shortage, is_unreadable};
+use base::disk_error::{is_resource_exhausted, is_unreadable};
 use base::knobs::Knobs;
 use base::types::{ClusterId, Index};
 use base::view::{Scan, View, Writes};
@@ -126,7 +126,7 @@ impl Error {
     }
 
     /// True if disk space, memory or file descriptors ran out: try again later.
-    pub fn is_shortage(&self) -> bool {
+    pub fn is_resource_exhausted(&self) -> bool {
         match self {
             Error::Shortage { .. } => true,
             Error::State(error) => matches!(error, base::view::Error::Shortage { .. }),
@@ -136,7 +136,7 @@ impl Error {
 
     fn io(what: &'static str, error: &std::io::Error) -> Self {
         let why = error.to_string();
-        if is_shortage(error) || error.kind() == StorageFull {
+        if is_resource_exhausted(error) || error.kind() == StorageFull {
             Error::Shortage { what, why }
         } else {
             Error::Failed { what, why }
@@ -386,9 +386,9 @@ impl Store {
         })
     }
 
-    /// Lets `keeper` watch and free the space of this store.
-    pub fn set_keeper(&self, keeper: &SpaceKeeper) {
-        keeper.follow(&self.layers);
+    /// Lets `reclaimer` watch and free the space of this store.
+    pub fn set_reclaimer(&self, reclaimer: &SpaceReclaimer) {
+        reclaimer.follow(&self.layers);
     }
 
     /// The last entry that a crash would leave in the store; none if the store would be empty.
@@ -442,7 +442,7 @@ impl Store {
 
     /// Records that the node stops for another reason than this store, so that this start does not
     /// count as one that could not verify it.
-    pub fn excuse_start(&self) -> Result<(), Error> {
+    pub fn discard_start_attempt(&self) -> Result<(), Error> {
         let written = self.layers.set_unverified_starts(self.unverified_starts);
         written.map_err(|error| Error::io("write the marker of", &error))
     }
@@ -452,7 +452,7 @@ impl Store {
         if self.closed.swap(true, Ordering::AcqRel) {
             return Ok(());
         }
-        let excused = self.excuse_start();
+        let excused = self.discard_start_attempt();
         self.flush()?;
         assert!(!self.layers.has_unflushed(), "a closed store lacks records");
         excused

@@ -12,7 +12,7 @@
 )]
 
 use super::{Error, marker};
-use base::disk_error::is_shortage;
+use base::disk_error::is_resource_exhausted;
 use std::path::Path;
 use std::{fs, io};
 use xxhash_rust::xxh3::xxh3_128;
@@ -77,7 +77,7 @@ fn check_keyspace(dir: &Path) -> Result<(), Error> {
 
 /// A store that cannot be read is unusable, except if memory or file descriptors ran out.
 fn unreadable(path: &Path, error: &io::Error) -> Error {
-    if is_shortage(error) {
+    if is_resource_exhausted(error) {
         Error::io("check", error)
     } else {
         Error::unusable(format!("{} cannot be read: {error}", path.display()))

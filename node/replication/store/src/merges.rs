@@ -328,9 +328,9 @@ pub enum Reclaimed {
 /// Watches and frees the space of a store from other threads. Follows the store when a snapshot
 /// replaces it.
 #[derive(Clone, Default)]
-pub struct SpaceKeeper(Arc<Mutex<Weak<Layers>>>);
+pub struct SpaceReclaimer(Arc<Mutex<Weak<Layers>>>);
 
-impl SpaceKeeper {
+impl SpaceReclaimer {
     pub(super) fn follow(&self, layers: &Arc<Layers>) {
         *lock(&self.0) = Arc::downgrade(layers);
     }
@@ -350,8 +350,8 @@ impl SpaceKeeper {
         space.map_err(|error| Error::io("read the size of", &error))
     }
 
-    /// Deletions whose space [`SpaceKeeper::reclaim`] can free. One more if a merge has failed for
-    /// lack of space.
+    /// Deletions whose space [`SpaceReclaimer::reclaim`] can free. One more if a merge has failed
+    /// for lack of space.
     pub fn pending(&self) -> u64 {
         self.layers().map_or(0, |layers| {
             let lacks_space = layers.merger.lacks_space.load(Ordering::Relaxed);
@@ -359,7 +359,8 @@ impl SpaceKeeper {
         })
     }
 
-    /// Ends running merges, so that [`SpaceKeeper::reclaim`] can begin soon. Call that in any case.
+    /// Ends running merges, so that [`SpaceReclaimer::reclaim`] can begin soon. Call that in any
+    /// case.
     pub fn prepare_reclaim(&self) {
         if let Some(layers) = self.layers() {
             layers.merger.set_reclaiming(true);

@@ -442,22 +442,26 @@ fn write_data(store: &Store, value: Option<Bytes>) {
 fn reclaiming_frees_the_space_of_deleted_records() {
     let dir = tempfile::tempdir().unwrap();
     let (store, memory) = filled(dir.path(), 30);
-    let keeper = SpaceKeeper::default();
-    assert_eq!(keeper.space().unwrap(), StoreSpace::default());
-    store.set_keeper(&keeper);
+    let reclaimer = SpaceReclaimer::default();
+    assert_eq!(reclaimer.space().unwrap(), StoreSpace::default());
+    store.set_reclaimer(&reclaimer);
     write_data(&store, Some(vec![7; 1_000].into()));
     store.flush().unwrap();
     let view = store.view();
     let seen = everything(&view);
     write_data(&store, None);
-    assert_eq!(keeper.pending(), 200);
-    assert_eq!(keeper.reclaim().unwrap(), Reclaimed::Nothing);
+    assert_eq!(reclaimer.pending(), 200);
+    assert_eq!(reclaimer.reclaim().unwrap(), Reclaimed::Nothing);
     assert_eq!(everything(&view), seen);
-    assert_eq!(keeper.pending(), 200, "the view reads the deleted records");
+    assert_eq!(
+        reclaimer.pending(),
+        200,
+        "the view reads the deleted records"
+    );
     drop(view);
-    assert_eq!(keeper.reclaim().unwrap(), Reclaimed::All);
-    assert_eq!(keeper.pending(), 0);
-    let space = keeper.space().unwrap();
+    assert_eq!(reclaimer.reclaim().unwrap(), Reclaimed::All);
+    assert_eq!(reclaimer.pending(), 0);
+    let space = reclaimer.space().unwrap();
     assert!(space.state < 100_000, "{space:?}");
     assert_eq!(space.temporary, 0);
     assert_eq!(everything(&store), everything(&memory));
@@ -467,10 +471,10 @@ fn reclaiming_frees_the_space_of_deleted_records() {
     store.close().unwrap();
     drop(store);
     let store = open(dir.path()).unwrap();
-    store.set_keeper(&keeper);
-    assert!(keeper.pending() > 0);
-    assert_eq!(keeper.reclaim().unwrap(), Reclaimed::All);
-    assert_eq!(keeper.pending(), 0);
+    store.set_reclaimer(&reclaimer);
+    assert!(reclaimer.pending() > 0);
+    assert_eq!(reclaimer.reclaim().unwrap(), Reclaimed::All);
+    assert_eq!(reclaimer.pending(), 0);
     assert_eq!(everything(&store), everything(&memory));
 }
 
@@ -483,8 +487,8 @@ fn tables(dir: &Path) -> Vec<PathBuf> {
 fn tables_without_records_are_dropped_and_the_others_not_written_again() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::create(dir.path(), &small()).unwrap();
-    let keeper = SpaceKeeper::default();
-    store.set_keeper(&keeper);
+    let reclaimer = SpaceReclaimer::default();
+    store.set_reclaimer(&reclaimer);
     let key = |group: char, number| format!("\x10{group}{number:03}").into_bytes();
     for group in ['a', 'b', 'c'] {
         let load = |sink: &mut layers::RecordSink<'_>| -> Result<(), Error> {
@@ -508,17 +512,17 @@ fn tables_without_records_are_dropped_and_the_others_not_written_again() {
     // A reader that is no view, as in a batch that is being applied.
     let mut reader = store.scan(&key('b', 0), &base::view::END_KEY);
     assert_eq!(reader.next().unwrap().unwrap().0, key('c', 0));
-    assert_eq!(keeper.reclaim().unwrap(), Reclaimed::Some);
+    assert_eq!(reclaimer.reclaim().unwrap(), Reclaimed::Some);
     assert_eq!(reader.count(), 0);
     let after = tables(dir.path());
     let kept: Vec<bool> = before.iter().map(|table| after.contains(table)).collect();
     assert_eq!(kept, [true, false, true]);
     assert_eq!(everything(&store), rest);
-    assert_eq!(keeper.pending(), 199, "the rest needs a merge");
-    assert_eq!(keeper.reclaim().unwrap(), Reclaimed::All);
-    assert_eq!(keeper.pending(), 0);
+    assert_eq!(reclaimer.pending(), 199, "the rest needs a merge");
+    assert_eq!(reclaimer.reclaim().unwrap(), Reclaimed::All);
+    assert_eq!(reclaimer.pending(), 0);
     assert_eq!(everything(&store), rest);
-    let space = keeper.space().unwrap();
+    let space = reclaimer.space().unwrap();
     assert!(space.state < 120_000 && space.temporary == 0, "{space:?}");
 }
 
@@ -528,8 +532,8 @@ fn flushes_wait_for_merges_unless_space_is_about_to_be_reclaimed() {
     use layers::RUNS_MAX;
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = filled(dir.path(), 0);
-    let keeper = SpaceKeeper::default();
-    store.set_keeper(&keeper);
+    let reclaimer = SpaceReclaimer::default();
+    store.set_reclaimer(&reclaimer);
     let runs = || store.layers.keyspace.tree.l0_run_count();
     let flush_next = || {
         let next = position(&store) + 1;
@@ -539,10 +543,10 @@ fn flushes_wait_for_merges_unless_space_is_about_to_be_reclaimed() {
     };
     assert!((0..2 * RUNS_MAX).any(|_| flush_next() == RUNS_MAX));
 
-    keeper.prepare_reclaim();
+    reclaimer.prepare_reclaim();
     assert_eq!(flush_next(), RUNS_MAX + 1);
-    assert!(store.merges().run().unwrap_err().is_shortage());
-    assert_eq!(keeper.reclaim().unwrap(), Reclaimed::All);
+    assert!(store.merges().run().unwrap_err().is_resource_exhausted());
+    assert_eq!(reclaimer.reclaim().unwrap(), Reclaimed::All);
     assert!(runs() < RUNS_MAX);
 
     assert!((0..2 * RUNS_MAX).any(|_| flush_next() == RUNS_MAX));
@@ -560,12 +564,12 @@ fn no_merge_starts_without_space() {
         ..small()
     };
     let store = Store::open(dir.path(), &full).unwrap();
-    let keeper = SpaceKeeper::default();
-    store.set_keeper(&keeper);
+    let reclaimer = SpaceReclaimer::default();
+    store.set_reclaimer(&reclaimer);
     let before = files(dir.path());
-    assert!(store.merges().run().unwrap_err().is_shortage());
+    assert!(store.merges().run().unwrap_err().is_resource_exhausted());
     assert_eq!(files(dir.path()), before);
-    assert!(keeper.pending() > 0, "the space is needed");
+    assert!(reclaimer.pending() > 0, "the space is needed");
     assert_eq!(everything(&store), everything(&memory));
 }
 

@@ -1,7 +1,7 @@
 //! A read-only view of the store at one point in time, for snapshots and for concurrent readers.
 
 use super::layers::{Layers, MemoryTables};
-use base::disk_error::is_shortage;
+use base::disk_error::is_resource_exhausted;
 use base::view::{Record, Scan, View};
 use bytes::Bytes;
 use fjall::{Database, Keyspace, Readable, Snapshot};
@@ -95,7 +95,7 @@ impl View for StoreView {
 /// Converts an error of fjall for the state machine.
 pub(super) fn unreadable(error: &fjall::Error) -> base::view::Error {
     let why = error.to_string();
-    if super::io_cause(error).is_some_and(is_shortage) {
+    if super::io_cause(error).is_some_and(is_resource_exhausted) {
         base::view::Error::Shortage { why }
     } else {
         base::view::Error::Unreadable { why }

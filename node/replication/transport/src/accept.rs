@@ -18,7 +18,7 @@ use rt::Instant;
 use rt::budget::Budget;
 use rt::clock::Deadline;
 use rt::net::{Listener, Stream};
-use rt::serve::{Connection as Counted, Port};
+use rt::serve::{Connection as AddressGuard, Port};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -61,7 +61,7 @@ pub(super) async fn run(shared: Arc<Shared>, listener: Box<dyn Listener>) {
     let port = Port::new("peer", shared.knobs.peer_connections_max, &budget);
     let tasks = shared.tasks.clone();
     let pacer = Arc::new(Pacer::default());
-    let serve = move |stream, accepted: Counted| {
+    let serve = move |stream, accepted: AddressGuard| {
         let (shared, pacer) = (Arc::clone(&shared), Arc::clone(&pacer));
         async move {
             // Unless auth is `required`, this port accepts members without a certificate.
@@ -76,7 +76,7 @@ pub(super) async fn run(shared: Arc<Shared>, listener: Box<dyn Listener>) {
                 clock.sleep(delay).await;
             }
             connection(Arc::clone(&shared), stream, accepted.clone()).await;
-            if !accepted.is_stranger() {
+            if !accepted.is_unauthenticated() {
                 pacer.refund(accepted.host());
             }
         }
@@ -123,7 +123,7 @@ fn describe_caller(address: &str) -> String {
 }
 
 /// Runs one connection.
-async fn connection(shared: Arc<Shared>, stream: Stream, counted: Counted) {
+async fn connection(shared: Arc<Shared>, stream: Stream, counted: AddressGuard) {
     let address = counted.address().to_owned();
     let clock = &shared.env.clock;
     let limit = shared.knobs.connect_timeout;
@@ -171,7 +171,7 @@ async fn handle_first_frame(
     link: &mut Connection,
     caller: &Caller,
     frame: Frame,
-    counted: &Counted,
+    counted: &AddressGuard,
 ) -> Result<(), Error> {
     match frame.kind {
         Kind::Hello => {
@@ -216,7 +216,7 @@ async fn serve_member(
     connection: &mut Connection,
     caller: &Caller,
     hello: Hello,
-    counted: &Counted,
+    counted: &AddressGuard,
 ) -> Result<(), Error> {
     let purpose = match check(shared, caller, &hello) {
         Ok(purpose) => purpose,

@@ -47,7 +47,7 @@ pub mod wire;
 pub use address_book::Addresses;
 pub use peer_policy::{Identity, PeerPolicy};
 pub use security::{Issuer, Security};
-pub use snapshot::{FetchError, ReadPiece, SnapshotSource};
+pub use snapshot::{FetchError, ReadChunk, SnapshotSource};
 
 use crate::wire::{Hello, Join, Joined, Probe, ProbeAnswer, Purpose, Reject, SnapshotRequest};
 use base::error::Error;

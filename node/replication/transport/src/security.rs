@@ -28,9 +28,9 @@ pub trait Issuer: Send + Sync {
 }
 
 /// The issuer of a node that nobody joins.
-pub struct NoJoins;
+pub struct RejectJoins;
 
-impl Issuer for NoJoins {
+impl Issuer for RejectJoins {
     fn issue(&self, _: Join, _: NodeId) -> BoxFuture<'static, Result<String, ClientError>> {
         let error = ClientError::new(Code::Forbidden, "this node is not a manager");
         Box::pin(std::future::ready(Err(error)))

@@ -22,13 +22,13 @@ use tokio::sync::oneshot;
 
 /// Reads a chunk of the file: takes the position and the maximum length, returns the bytes (none at
 /// the end). Runs on an I/O thread.
-pub type ReadPiece = Box<dyn FnMut(u64, usize) -> BoxFuture<'static, io::Result<Bytes>> + Send>;
+pub type ReadChunk = Box<dyn FnMut(u64, usize) -> BoxFuture<'static, io::Result<Bytes>> + Send>;
 
 /// An open snapshot file.
 pub struct SnapshotSource {
     /// Size of the file, bytes.
     pub total: u64,
-    pub read: ReadPiece,
+    pub read: ReadChunk,
 }
 
 /// The reason why a snapshot could not be fetched.

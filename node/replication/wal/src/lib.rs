@@ -136,7 +136,7 @@ pub use tail::SkippedEntry;
 pub use trim::{SlowEntries, SlowGroups, Trimmed};
 
 use anchor::{Anchor, Claim};
-use base::disk_error::is_shortage;
+use base::disk_error::is_resource_exhausted;
 use base::types::{GroupId, Index};
 use disk::Dir;
 use retention::Retention;
@@ -299,7 +299,7 @@ impl Error {
     /// Classifies an error while preparing a segment of `bytes`. A shortage is safe to retry,
     /// because no byte of the batch has been written yet.
     fn preparing(source: io::Error, bytes: u64) -> Error {
-        if is_shortage(&source) {
+        if is_resource_exhausted(&source) {
             Error::Full { bytes, source }
         } else {
             Error::Poisoned {

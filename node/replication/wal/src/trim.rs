@@ -18,7 +18,7 @@ use super::retention::SlowGroup;
 use super::segment::{self, Prepared, Segment};
 use super::slow_entries::{GivesWay, Selection, Starts, read_pass};
 use super::{Entry, Error, Record, Wal};
-use base::disk_error::is_shortage;
+use base::disk_error::is_resource_exhausted;
 use base::types::GroupId;
 use std::io;
 
@@ -315,7 +315,7 @@ impl Wal {
         assert!(number > old.number);
         let (from, to) = (segment::name(old.number), segment::name(number));
         match self.dir.rename(&from, &to) {
-            Err(error) if is_shortage(&error) => return Ok(false),
+            Err(error) if is_resource_exhausted(&error) => return Ok(false),
             other => other?,
         }
         let file = old.file;

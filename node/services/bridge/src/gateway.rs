@@ -17,7 +17,7 @@ use crate::subnet::Subnet;
 use crate::tunnels;
 use base::sync::lock;
 use base::types::ServiceId;
-use proxy::table::CHECKED_MARK;
+use proxy::table::CHECKED_ALIAS_PREFIX;
 use proxy::{Named, Proxy, Service, Table};
 use rt::{Clock, TaskGroup};
 use service::networks::may_reach;
@@ -227,7 +227,7 @@ impl Gateway {
             // The relay runs no routing checks.
             let is_checked = lock(&self.names)
                 .get(self.subnet.name_number(*to.ip())?)?
-                .starts_with(CHECKED_MARK);
+                .starts_with(CHECKED_ALIAS_PREFIX);
             self.service_at(to, from.ip()).filter(|_| !is_checked)
         };
         let relay = Arc::clone(&self.context.relay);
@@ -386,7 +386,7 @@ impl Gateway {
                 Some(slot) => format!("{slot}.{}", service.name),
                 None => service.full_name(&query.name()),
             };
-            let own = own(slot).filter(|_| !name.starts_with(CHECKED_MARK));
+            let own = own(slot).filter(|_| !name.starts_with(CHECKED_ALIAS_PREFIX));
             addresses.extend(match own {
                 Some(own) => Some(own),
                 None => self

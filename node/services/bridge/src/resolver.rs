@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// How long the result of a lookup is used, also an error.
-const KEEP: Duration = Duration::from_secs(5);
+const CACHE_TTL: Duration = Duration::from_secs(5);
 /// Sessions that wait for one lookup.
 const WAITING_MAX: usize = 1_024;
 
@@ -63,8 +63,7 @@ impl Resolver {
     /// Starts a lookup, unless one runs or has just ended.
     fn join(&self, address: String) -> io::Result<watch::Receiver<Option<(Instant, Found)>>> {
         let (now, mut lookups) = (self.clock.now(), lock(&self.lookups));
-        let is_old =
-            |lookup: &Lookup| matches!(*lookup.borrow(), Some((at, _)) if now.since(at) >= KEEP);
+        let is_old = |lookup: &Lookup| matches!(*lookup.borrow(), Some((at, _)) if now.since(at) >= CACHE_TTL);
         if lookups.get(&address).is_none_or(is_old) {
             lookups.retain(|_, lookup| !is_old(lookup));
             let (lookup, clock) = (Lookup::default(), self.clock.clone());

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 pub struct Addresses(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
 
 /// Counts for its address until it is dropped.
-pub struct Counted(Addresses, IpAddr);
+pub struct AddressGuard(Addresses, IpAddr);
 
 /// What the client at `host:port` counts as. A machine with IPv6 can choose the last 64 bits.
 pub(crate) fn client_of(peer: &str) -> Option<IpAddr> {
@@ -22,17 +22,17 @@ pub(crate) fn client_of(peer: &str) -> Option<IpAddr> {
 
 impl Addresses {
     /// None if `address` has `most` already.
-    pub fn add(&self, address: IpAddr, most: usize) -> Option<Counted> {
+    pub fn add(&self, address: IpAddr, most: usize) -> Option<AddressGuard> {
         let mut counts = lock(&self.0);
         let count = counts.get(&address).map_or(1, |count| count + 1);
         (count <= most).then(|| {
             counts.insert(address, count);
-            Counted(self.clone(), address)
+            AddressGuard(self.clone(), address)
         })
     }
 }
 
-impl Drop for Counted {
+impl Drop for AddressGuard {
     fn drop(&mut self) {
         let mut counts = lock(&self.0.0);
         if let Some(count @ 2..) = counts.remove(&self.1) {

@@ -1,7 +1,7 @@
 //! Lets calls in, as far as their limits allow: [`crate::shed`], then [`crate::rate`], then
 //! [`crate::gate`]. It protects each service in a proxy, and the HTTP API of a manager.
 
-use crate::addresses::{Addresses, Counted};
+use crate::addresses::{AddressGuard, Addresses};
 use crate::gate::{Entry, Gate};
 use crate::rate::Rate;
 use crate::shed;
@@ -45,7 +45,7 @@ struct Inner {
 }
 
 /// A call that was let in, until this value is dropped.
-pub struct Admitted(Arc<Admission>, Option<Counted>);
+pub struct Admitted(Arc<Admission>, Option<AddressGuard>);
 
 impl Drop for Admitted {
     fn drop(&mut self) {
@@ -97,7 +97,7 @@ impl Inner {
         }
     }
 
-    fn count(&mut self, client: Option<IpAddr>) -> Result<Option<Counted>, Refused> {
+    fn count(&mut self, client: Option<IpAddr>) -> Result<Option<AddressGuard>, Refused> {
         let most = self.limits.per_address_max as usize;
         let Some(client) = client.filter(|_| most > 0) else {
             return Ok(None);

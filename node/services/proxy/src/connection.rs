@@ -6,7 +6,7 @@ use crate::copy::copy;
 use crate::listener::{Proxy, Shared};
 use crate::measured::Measured;
 use crate::outlier::Sample;
-use crate::pool::{Choice, Nobody, Target};
+use crate::pool::{Choice, NoBackend, Target};
 use crate::relay::Remote;
 use crate::response_time::ResponseTime;
 use crate::routing::{self, Routing};
@@ -68,12 +68,15 @@ impl ConnectionGuard {
     }
 
     /// Records the outcome, once.
-    pub(crate) fn judge(&self, outcome: Outcome) {
+    pub(crate) fn record_outcome(&self, outcome: Outcome) {
         if self.is_judged.load(Ordering::Relaxed) || self.is_judged.swap(true, Ordering::Relaxed) {
             return;
         }
         let now = self.clock.now();
-        let works_again = self.shared.pool().judge(&self.choice, outcome, now);
+        let works_again = self
+            .shared
+            .pool()
+            .record_outcome(&self.choice, outcome, now);
         if works_again {
             self.shared.changed.send_replace(());
         }
@@ -91,9 +94,9 @@ impl ConnectionGuard {
         let (task, now) = (self.choice.task, self.clock.now());
         let mut pool = self.shared.pool();
         let works_again = if self.is_judged.swap(true, Ordering::Relaxed) {
-            pool.judge_again(task, outcome, now)
+            pool.record_next_outcome(task, outcome, now)
         } else {
-            pool.judge(&self.choice, outcome, now)
+            pool.record_outcome(&self.choice, outcome, now)
         };
         let ejected = pool.observe(task, sample, now);
         drop(pool);
@@ -122,7 +125,7 @@ impl ConnectionGuard {
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        self.judge(Outcome::Unknown);
+        self.record_outcome(Outcome::Unknown);
         let [received, sent] = self.moved();
         self.shared.pool().closed(self.choice.task, received, sent);
     }
@@ -198,7 +201,7 @@ pub(crate) async fn connect(
     let until = proxy.clock.now().plus(proxy.limits.wait_max);
     let mut backoff = Backoff::new(RETRY_PAUSE.0, RETRY_PAUSE.1);
     let mut changes = shared.changed.subscribe();
-    shared.pool().budget.earn();
+    shared.pool().budget.deposit();
     let mut may_try = true;
     let mut tried_at = proxy.clock.now();
     loop {
@@ -207,8 +210,8 @@ pub(crate) async fn connect(
             tried_at = proxy.clock.now();
             match try_all(proxy, shared, target, std::mem::take(&mut failed)).await {
                 Ok(connected) => return Some(connected),
-                Err(Nobody::Broken) => return None,
-                Err(Nobody::Wait) => {}
+                Err(NoBackend::Broken) => return None,
+                Err(NoBackend::Wait) => {}
             }
         }
         if proxy.clock.now() >= until {
@@ -274,7 +277,7 @@ async fn try_all(
     shared: &Arc<Shared>,
     target: Target,
     mut tried: BTreeSet<TaskId>,
-) -> Result<(ConnectionGuard, Stream), Nobody> {
+) -> Result<(ConnectionGuard, Stream), NoBackend> {
     let mut attempts = FuturesUnordered::new();
     let mut is_retry = !tried.is_empty();
     loop {
@@ -310,10 +313,10 @@ fn choose(
     target: Target,
     tried: &BTreeSet<TaskId>,
     is_retry: bool,
-) -> Result<ConnectionGuard, Nobody> {
+) -> Result<ConnectionGuard, NoBackend> {
     let mut pool = shared.pool();
     if is_retry && !pool.budget.has_attempt() {
-        return Err(Nobody::Wait);
+        return Err(NoBackend::Wait);
     }
     let choice = pool.choose(target, tried, proxy.clock.now())?;
     if is_retry {
@@ -349,12 +352,12 @@ fn attempt(
             }
             Ok(Err(error)) => {
                 if is_own_fault(&error) {
-                    place.judge(Outcome::Unknown);
+                    place.record_outcome(Outcome::Unknown);
                 } else if !place.choice.must_listen
                     && error.kind() == io::ErrorKind::ConnectionRefused
                 {
                     // Calls to a wrong port must not open the breaker for all ports.
-                    place.judge(Outcome::Unknown);
+                    place.record_outcome(Outcome::Unknown);
                     place.shared.pool().dropped(task, place.clock.now());
                 }
                 error.to_string()
@@ -362,7 +365,7 @@ fn attempt(
             Err(elapsed) => elapsed.to_string(),
         };
         tracing::debug!(%task, address, error, "trying the next task");
-        place.judge(Outcome::Failure);
+        place.record_outcome(Outcome::Failure);
         None
     })
 }

@@ -218,7 +218,7 @@ impl Relay {
             };
             let upstream = match turn.map(|at| slot.remove(at)) {
                 Some(upstream) => {
-                    call.shared.pool().budget.earn();
+                    call.shared.pool().budget.deposit();
                     upstream
                 }
                 None => Arc::new(self.connect(call, failed.clone()).await?),

@@ -17,7 +17,7 @@ use crate::outcomes::SwitchedOff;
 use crate::outlier::Sample;
 use crate::pool::Target;
 use crate::response_time::{AskOnDrop, ResponseTime};
-use crate::retry::{Failure, Tries};
+use crate::retry::{FailedAttempts, Failure};
 use crate::upstream::Upstream;
 use crate::{Stage, Table, acme, http_headers, http2_routes, probe, tls};
 use ::tls::first_bytes::FirstBytes;
@@ -202,7 +202,7 @@ pub(crate) async fn serve(
         },
         () = idle => {}
     }
-    drop(accepted.place);
+    drop(accepted.permit);
 }
 
 impl Client {
@@ -414,12 +414,12 @@ impl Client {
         };
         if let Some(retry) = call.traffic.retry {
             let budget = &mut call.shared.pool().request_budget;
-            budget.earn_percent(retry.budget_percent);
+            budget.deposit_percent(retry.budget_percent);
         }
         let response_max = call.response_max();
         let response_max = response_max.unwrap_or(self.proxy.limits.response_max);
         let pause_max = response_max.max(self.proxy.limits.quiet_max);
-        let (mut failed, mut tries) = (BTreeSet::new(), Tries::default());
+        let (mut failed, mut tries) = (BTreeSet::new(), FailedAttempts::default());
         // Only for the first try, and not if the service forbids sending a request twice.
         let mut may_take_idle = may_share && tries.has_next(call.traffic.retry.as_ref());
         loop {
@@ -515,14 +515,14 @@ impl Client {
     }
 
     /// The pause before the next try of a request that may be sent again. None if there is none.
-    fn retry(&self, call: &Call, tries: &mut Tries, failure: Failure) -> Option<Duration> {
+    fn retry(&self, call: &Call, tries: &mut FailedAttempts, failure: Failure) -> Option<Duration> {
         let rules = call.traffic.retry.as_ref();
         let random = rules.map_or(0, |_| lock(&self.proxy.rng).next_u32());
         let mut pool = call.shared.pool();
         let pause = tries.next(failure, rules, &mut pool.request_budget, random)?;
         if failure == Failure::Unavailable {
             // It is paid for, and must not use up the attempts for tasks that cannot be reached.
-            pool.budget.earn_percent(100);
+            pool.budget.deposit_percent(100);
         }
         call.shared.retries.fetch_add(1, Ordering::Relaxed);
         Some(pause)
@@ -550,7 +550,7 @@ impl Client {
             }
             let task = upstream.place.choice.task;
             if shared.pool().takes_turn(task, destination.1) {
-                shared.pool().budget.earn();
+                shared.pool().budget.deposit();
                 return Some(upstream);
             }
             next = lock(&self.state).spare.replace(upstream);

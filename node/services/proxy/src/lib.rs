@@ -78,7 +78,7 @@ mod tls;
 pub mod tunnel;
 mod upstream;
 
-pub use addresses::{Addresses, Counted};
+pub use addresses::{AddressGuard, Addresses};
 pub use connection::allowed_ips;
 pub use listener::{Limits, Proxy};
 pub use table::{Backend, Named, Service, Stage, Table, WorkerState};

@@ -135,7 +135,7 @@ pub struct Choice {
     pub target: u16,
     /// Whether the task is healthy and declares the port. Only then is a refusal its fault.
     pub must_listen: bool,
-    /// For [`Pool::judge`].
+    /// For [`Pool::record_outcome`].
     pub epoch: u64,
 }
 
@@ -155,7 +155,7 @@ impl Choice {
 
 /// Why there is no task for a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Nobody {
+pub enum NoBackend {
     /// There may be one soon.
     Wait,
     /// The breakers of all tasks are open, or the service is removed.
@@ -229,7 +229,7 @@ impl Pool {
         target: Target,
         tried: &BTreeSet<TaskId>,
         now: Instant,
-    ) -> Result<Choice, Nobody> {
+    ) -> Result<Choice, NoBackend> {
         let choice = self.best(target, tried, now)?;
         let rules = self.limits.breaker.unwrap_or(LAST_CHOICE);
         self.turn += 1;
@@ -256,7 +256,7 @@ impl Pool {
             self.turn += 1;
             self.members.entry(task).or_default().chosen = self.turn;
             self.set_idle(task, false);
-            self.budget.earn();
+            self.budget.deposit();
             return Some(found);
         }
         self.share = before;
@@ -278,9 +278,9 @@ impl Pool {
         target: Target,
         tried: &BTreeSet<TaskId>,
         now: Instant,
-    ) -> Result<Choice, Nobody> {
+    ) -> Result<Choice, NoBackend> {
         if self.is_closed {
-            return Err(Nobody::Broken);
+            return Err(NoBackend::Broken);
         }
         let is_strict = self.limits.breaker.is_some();
         let rules = self.limits.breaker.unwrap_or(LAST_CHOICE);
@@ -323,9 +323,9 @@ impl Pool {
             best = self.choose_starting(target, tried, now);
         }
         best.ok_or(if has_stopped && !has_tried {
-            Nobody::Broken
+            NoBackend::Broken
         } else {
-            Nobody::Wait
+            NoBackend::Wait
         })
     }
 
@@ -475,12 +475,12 @@ impl Pool {
     }
 
     /// Records the outcome of a choice. Returns whether the task works again after failures.
-    pub fn judge(&mut self, choice: &Choice, outcome: Outcome, now: Instant) -> bool {
+    pub fn record_outcome(&mut self, choice: &Choice, outcome: Outcome, now: Instant) -> bool {
         self.end(choice.task, choice.epoch, outcome, now)
     }
 
-    /// As [`Pool::judge`], for each further request on the connection.
-    pub fn judge_again(&mut self, task: TaskId, outcome: Outcome, now: Instant) -> bool {
+    /// As [`Pool::record_outcome`], for each further request on the connection.
+    pub fn record_next_outcome(&mut self, task: TaskId, outcome: Outcome, now: Instant) -> bool {
         let member = self.members.get(&task);
         let epoch = member.and_then(|member| member.breaker.closed_epoch());
         epoch.is_some_and(|epoch| self.end(task, epoch, outcome, now))
@@ -580,7 +580,7 @@ mod tests {
         }
     }
 
-    fn next(pool: &mut Pool, tried: &[u64]) -> Result<u64, Nobody> {
+    fn next(pool: &mut Pool, tried: &[u64]) -> Result<u64, NoBackend> {
         let tried = tried.iter().copied().map(TaskId).collect();
         pool.choose(Target::any(80), &tried, NOW)
             .map(|choice| choice.task.0)
@@ -603,9 +603,9 @@ mod tests {
         assert_eq!(next(&mut pool, &[]), Ok(2), "its turn was longer ago");
         assert_eq!(next(&mut pool, &[2]), Ok(3));
         assert_eq!(next(&mut pool, &[2, 3]), Ok(1));
-        assert_eq!(next(&mut pool, &[1, 2, 3]), Err(Nobody::Wait));
+        assert_eq!(next(&mut pool, &[1, 2, 3]), Err(NoBackend::Wait));
         let other_port = pool.choose(Target::any(81), &BTreeSet::new(), NOW);
-        assert_eq!(other_port, Err(Nobody::Wait));
+        assert_eq!(other_port, Err(NoBackend::Wait));
     }
 
     #[test]
@@ -707,7 +707,7 @@ mod tests {
     fn fail(pool: &mut Pool, count: usize) {
         for _ in 0..count {
             let choice = pool.choose(Target::any(80), &BTreeSet::new(), NOW).unwrap();
-            pool.judge(&choice, Outcome::Failure, NOW);
+            pool.record_outcome(&choice, Outcome::Failure, NOW);
             pool.closed(choice.task, 0, 0);
         }
     }
@@ -725,7 +725,7 @@ mod tests {
         let mut pool = Pool::default();
         pool.update(&web);
         fail(&mut pool, 5);
-        assert_eq!(next(&mut pool, &[]), Err(Nobody::Broken));
+        assert_eq!(next(&mut pool, &[]), Err(NoBackend::Broken));
         // The task was restarted.
         pool.update(&service(&[]));
         pool.update(&web);
@@ -753,7 +753,7 @@ mod tests {
             let mut pool = protected(count);
             for _ in 0..100 {
                 let choice = pool.choose(Target::any(80), &BTreeSet::new(), NOW).unwrap();
-                pool.judge(&choice, Outcome::Doubtful, NOW);
+                pool.record_outcome(&choice, Outcome::Doubtful, NOW);
                 pool.closed(choice.task, 0, 0);
             }
             assert_eq!(open_breakers(&pool) as u64, count / 2);
@@ -775,7 +775,7 @@ mod tests {
         };
         let blame = |pool: &mut Pool, task| {
             for _ in 0..5 {
-                pool.judge_again(TaskId(task), Outcome::Doubtful, NOW);
+                pool.record_next_outcome(TaskId(task), Outcome::Doubtful, NOW);
             }
         };
         let mut pool = protected(4);
@@ -791,9 +791,9 @@ mod tests {
     fn a_retry_waits_for_its_last_task_if_the_breakers_of_the_others_are_open() {
         let mut pool = protected(2);
         fail(&mut pool, 5);
-        assert_eq!(next(&mut pool, &[2]), Err(Nobody::Wait));
+        assert_eq!(next(&mut pool, &[2]), Err(NoBackend::Wait));
         fail(&mut pool, 5);
-        assert_eq!(next(&mut pool, &[2]), Err(Nobody::Broken));
+        assert_eq!(next(&mut pool, &[2]), Err(NoBackend::Broken));
     }
 
     /// U-12.
@@ -807,7 +807,7 @@ mod tests {
         assert_eq!(open_breakers(&pool), 1, "the same reset in the next table");
         pool.follow_resets(2, NOW);
         let probes = [(); 4].map(|()| next(&mut pool, &[]));
-        assert_eq!(probes, [Ok(1), Ok(1), Ok(1), Err(Nobody::Broken)]);
+        assert_eq!(probes, [Ok(1), Ok(1), Ok(1), Err(NoBackend::Broken)]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Limits the attempts that follow a failed one, so that failing tasks do not get more connections
 //! than healthy ones. Pure.
 //!
-//! [`Budget`] limits them for a whole service, [`Tries`] for one HTTP request.
+//! [`Budget`] limits them for a whole service, [`FailedAttempts`] for one HTTP request.
 
 use service::spec::Retry as Rules;
 use std::time::Duration;
@@ -30,12 +30,12 @@ impl Default for Budget {
 
 impl Budget {
     /// A new connection begins its first attempt.
-    pub fn earn(&mut self) {
+    pub fn deposit(&mut self) {
         self.saved = (self.saved + PER_CONNECTION).min(SAVED_MAX);
     }
 
     /// Adds this part of an attempt.
-    pub fn earn_percent(&mut self, percent: u32) {
+    pub fn deposit_percent(&mut self, percent: u32) {
         self.saved = (self.saved + percent.min(100) * (ATTEMPT / 100)).min(SAVED_MAX);
     }
 
@@ -70,12 +70,12 @@ pub enum Failure {
 
 /// The failed tries of one request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tries {
+pub struct FailedAttempts {
     unsent: u32,
     sent: u32,
 }
 
-impl Tries {
+impl FailedAttempts {
     /// Whether another try would follow a [`Failure::Connection`] of the current one.
     pub fn has_next(mut self, rules: Option<&Rules>) -> bool {
         self.next(Failure::Connection, rules, &mut Budget::default(), 0)
@@ -129,7 +129,7 @@ mod tests {
 
     /// The pauses of a request whose tries fail in this way, until it gives up.
     fn script(rules: Option<Rules>, failure: Failure, budget: &mut Budget, random: u32) -> String {
-        let mut tries = Tries::default();
+        let mut tries = FailedAttempts::default();
         let pauses = std::iter::from_fn(|| tries.next(failure, rules.as_ref(), budget, random));
         format!("{:?}", pauses.collect::<Vec<_>>())
     }
@@ -170,7 +170,7 @@ mod tests {
     fn an_overloaded_service_gets_one_retry_for_five_requests() {
         let (rules, mut budget) = (Rules::default(), Budget::default());
         let mut request = |failure| {
-            budget.earn_percent(rules.budget_percent);
+            budget.deposit_percent(rules.budget_percent);
             script(Some(rules), failure, &mut budget, 0)
         };
         let all = [Failure::Unavailable; 21].map(&mut request);
@@ -191,7 +191,7 @@ mod tests {
             let rules = Rules {
                 attempts, delay_ms, delay_max_ms, multiplier_percent, jitter, budget_percent: 20,
             };
-            let (mut tries, mut budget, mut sent) = (Tries::default(), Budget::default(), 0);
+            let (mut tries, mut budget, mut sent) = (FailedAttempts::default(), Budget::default(), 0);
             let has_ended = steps.into_iter().any(|(kind, random)| {
                 let failure = [Failure::Unsent, Failure::Connection, Failure::Unavailable][kind];
                 let pause = tries.next(failure, Some(&rules), &mut budget, random);
@@ -211,7 +211,7 @@ mod tests {
             let (mut budget, mut connections, mut attempts) = (Budget::default(), 0, 0);
             for is_new in steps {
                 if is_new {
-                    budget.earn();
+                    budget.deposit();
                     connections += 1;
                 } else {
                     attempts += u32::from(budget.spend());

@@ -19,7 +19,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 pub const DOMAIN: &str = ".seaworthy.internal";
 
 /// Begins the full name of an alias with a routing check: `@primary.shop-db`.
-pub const CHECKED_MARK: char = '@';
+pub const CHECKED_ALIAS_PREFIX: char = '@';
 
 /// All services. If two of them publish the same port, it belongs to the older one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,14 +181,16 @@ impl Service {
             return checks.get_key_value(&name);
         }
         // The rest is the service or a network.
-        let (alias, _) = name.trim_start_matches(CHECKED_MARK).split_once('.')?;
+        let (alias, _) = name
+            .trim_start_matches(CHECKED_ALIAS_PREFIX)
+            .split_once('.')?;
         checks.get_key_value(alias)
     }
 
     /// What `name`, which has resolved to this service without a slot, is called by all callers.
     pub fn full_name(&self, name: &str) -> String {
         match self.routing_check(name) {
-            Some((alias, _)) => format!("{CHECKED_MARK}{alias}.{}", self.name),
+            Some((alias, _)) => format!("{CHECKED_ALIAS_PREFIX}{alias}.{}", self.name),
             None => self.name.clone(),
         }
     }
@@ -242,7 +244,7 @@ impl Table {
     /// leaves the stack: while its own `db` is missing, a task must not get a foreign one.
     pub fn resolve(&self, name: &str, stack: Option<&str>) -> Option<(ServiceId, Option<u64>)> {
         let name = name.to_ascii_lowercase().replace('_', "-");
-        if let Some(full) = name.strip_prefix(CHECKED_MARK) {
+        if let Some(full) = name.strip_prefix(CHECKED_ALIAS_PREFIX) {
             let (alias, service) = full.split_once('.')?;
             let found = self.resolve_service(service, stack);
             return found.filter(|(id, _)| self.services[id].aliases.contains(alias));

@@ -74,7 +74,7 @@ impl<'a> Affinity<'a> {
         }
         let ranks = workers.iter().map(|worker| {
             let here = others.iter().filter(|peer| {
-                usage.copies(peer.id, worker.id) > 0
+                usage.replica_count(peer.id, worker.id) > 0
                     || volumes(&peer.current.spec)
                         .any(|name| usage.volume_worker(&name) == Some(worker.id))
             });
@@ -155,7 +155,7 @@ impl<'a> Affinity<'a> {
             let (mut missing, mut present) = (Amounts::default(), 0);
             missing.reserve(spec);
             for other in &live {
-                if usage.copies(other.id, worker.id) > 0 {
+                if usage.replica_count(other.id, worker.id) > 0 {
                     present += 1;
                 } else {
                     missing.reserve(&other.current.spec);

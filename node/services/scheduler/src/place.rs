@@ -328,13 +328,13 @@ impl<'a> Placer<'a> {
                 return places.copies[there] - places.copies[here];
             }
         }
-        let copies = |worker| i64::from(self.usage.copies(service, worker));
+        let copies = |worker| i64::from(self.usage.replica_count(service, worker));
         copies(from) - copies(to)
     }
 
     fn score(&self, service: ServiceId, worker: &Worker) -> Score {
         (
-            self.usage.copies(service, worker.id),
+            self.usage.replica_count(service, worker.id),
             self.usage.share(worker),
             self.usage.tasks(worker.id),
             worker.id,
@@ -381,7 +381,10 @@ impl SpreadDomains {
             }
             places.copies.resize(numbers.len(), 0);
             places.paths.insert(worker.id, path);
-            places.change(worker.id, i64::from(usage.copies(service, worker.id)));
+            places.change(
+                worker.id,
+                i64::from(usage.replica_count(service, worker.id)),
+            );
         }
         places
     }

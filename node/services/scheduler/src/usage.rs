@@ -172,7 +172,7 @@ impl ClusterUsage {
     }
 
     /// Number of live tasks of `service` on `worker`.
-    pub fn copies(&self, service: ServiceId, worker: WorkerId) -> u32 {
+    pub fn replica_count(&self, service: ServiceId, worker: WorkerId) -> u32 {
         self.of(worker)
             .and_then(|used| used.copies.get(&service))
             .map_or(0, |&copies| copies)

@@ -26,7 +26,7 @@ const IDLE_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// Why managers want a worker to keep an image. A greater need displaces a smaller one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Need {
+pub enum ImagePriority {
     /// It was uploaded recently, and no service uses it yet.
     Upload,
     /// A service may fail over to this worker.
@@ -43,7 +43,7 @@ pub struct ImageUse {
     pub image: String,
     /// The name of the service's registry secret.
     pub secret: Option<String>,
-    pub need: Need,
+    pub need: ImagePriority,
 }
 
 /// The space of a file system. One without a limit for inodes has a total of zero.
@@ -74,11 +74,11 @@ impl DiskSpace {
 
     /// What must be freed before a pull may write `bytes`. A standby image leaves more, so that it
     /// does not return as soon as it was displaced. So does an upload, which must not starve tasks.
-    pub fn shortfall(&self, need: Need, bytes: u64) -> Usage {
+    pub fn shortfall(&self, need: ImagePriority, bytes: u64) -> Usage {
         let mut wanted = self.reserve();
         let margin = match need {
-            Need::Upload | Need::Standby => wanted.bytes / 4,
-            Need::Rollback | Need::Current => 0,
+            ImagePriority::Upload | ImagePriority::Standby => wanted.bytes / 4,
+            ImagePriority::Rollback | ImagePriority::Current => 0,
         };
         wanted.bytes = wanted.bytes.saturating_add(margin).saturating_add(bytes);
         wanted.saturating_sub(self.free)
@@ -107,7 +107,7 @@ pub struct Cache<K> {
 pub struct Image<K> {
     /// Its record, then its layers.
     pub entries: Vec<K>,
-    pub need: Option<Need>,
+    pub need: Option<ImagePriority>,
     /// Time since it was last pulled or given to a task.
     pub idle: Duration,
 }
@@ -118,7 +118,7 @@ pub enum Trigger {
     Periodic,
     /// A pull is about to write `bytes`.
     Pull {
-        need: Need,
+        need: ImagePriority,
         bytes: u64,
     },
     /// An operator wants all unused images deleted.
@@ -144,12 +144,12 @@ impl<K: Ord + Clone> Cache<K> {
         // On a full disk, standby images are the only way to fail over. So they yield only to an
         // image that is needed more, and only if that makes enough room. Unused uploads go first.
         if let Trigger::Pull { need, .. } = trigger {
-            let (unused, is_urgent) = (sweep.deleted.len(), need > Need::Standby);
+            let (unused, is_urgent) = (sweep.deleted.len(), need > ImagePriority::Standby);
             let age_min = if is_urgent { IDLE_MIN } else { HELD_AGE_MIN };
-            let mut yielding = self.oldest_first(Some(Need::Upload));
+            let mut yielding = self.oldest_first(Some(ImagePriority::Upload));
             yielding.retain(|image| image.idle >= age_min);
             if is_urgent {
-                yielding.extend(self.oldest_first(Some(Need::Standby)));
+                yielding.extend(self.oldest_first(Some(ImagePriority::Standby)));
             }
             for image in yielding {
                 if !sweep.has_freed(goal) {
@@ -177,7 +177,7 @@ impl<K: Ord + Clone> Cache<K> {
         counts
     }
 
-    fn oldest_first(&self, need: Option<Need>) -> Vec<&Image<K>> {
+    fn oldest_first(&self, need: Option<ImagePriority>) -> Vec<&Image<K>> {
         let mut images = Vec::from_iter(self.images.iter().filter(|image| image.need == need));
         images.sort_by_key(|image| Reverse(image.idle));
         images
@@ -256,8 +256,12 @@ mod tests {
         }
     }
 
-    fn any_need() -> impl Strategy<Value = Need> {
-        prop::sample::select(vec![Need::Standby, Need::Rollback, Need::Current])
+    fn any_need() -> impl Strategy<Value = ImagePriority> {
+        prop::sample::select(vec![
+            ImagePriority::Standby,
+            ImagePriority::Rollback,
+            ImagePriority::Current,
+        ])
     }
 
     /// Entries below 12 are layers, and the others records.
@@ -286,7 +290,7 @@ mod tests {
 
     #[test]
     fn unused_uploads_neither_starve_tasks_nor_displace_standby_images() {
-        let image = |entry: usize, need: Need, minutes: u64| Image {
+        let image = |entry: usize, need: ImagePriority, minutes: u64| Image {
             entries: vec![entry],
             need: Some(need),
             idle: Duration::from_secs(minutes * 60),
@@ -294,18 +298,18 @@ mod tests {
         let cache = Cache {
             sizes: (0..4).map(|entry| (entry, bytes(10))).collect(),
             images: vec![
-                image(0, Need::Standby, 900),
-                image(1, Need::Upload, 90),
-                image(2, Need::Upload, 5),
-                image(3, Need::Upload, 0),
+                image(0, ImagePriority::Standby, 900),
+                image(1, ImagePriority::Upload, 90),
+                image(2, ImagePriority::Upload, 5),
+                image(3, ImagePriority::Upload, 0),
             ],
             pinned: BTreeSet::new(),
         };
         let pull = |need, bytes| cache.collect(&disk(125), Trigger::Pull { need, bytes });
-        assert_eq!(pull(Need::Upload, 10), [1]);
-        assert!(pull(Need::Upload, 11).is_empty());
-        assert!(pull(Need::Current, 25).is_empty());
-        assert_eq!(pull(Need::Current, 55), [1, 2, 0]);
+        assert_eq!(pull(ImagePriority::Upload, 10), [1]);
+        assert!(pull(ImagePriority::Upload, 11).is_empty());
+        assert!(pull(ImagePriority::Current, 25).is_empty());
+        assert_eq!(pull(ImagePriority::Current, 55), [1, 2, 0]);
         assert!(cache.collect(&disk(0), Trigger::Prune).is_empty());
     }
 
@@ -318,12 +322,12 @@ mod tests {
             prop_assert!(deleted.iter().all(|entry| !cache.pinned.contains(entry)));
             let after = disk(free + cache.size_of(&deleted).bytes);
             let makes_room = matches!(trigger, Trigger::Pull { need, bytes }
-                if need > Need::Standby && after.shortfall(need, bytes).bytes == 0);
+                if need > ImagePriority::Standby && after.shortfall(need, bytes).bytes == 0);
             for image in &cache.images {
                 // Also after a crash between two deletions.
                 if let Some(first) = deleted.iter().find(|entry| image.entries.contains(entry)) {
                     prop_assert_eq!(*first, image.entries[0]);
-                    let is_displaced = image.need == Some(Need::Standby) && makes_room;
+                    let is_displaced = image.need == Some(ImagePriority::Standby) && makes_room;
                     prop_assert!(image.need.is_none() || is_displaced);
                 }
             }
@@ -353,7 +357,7 @@ mod tests {
             let low = custom.unwrap_or(base::knobs::Knobs::default().disk_low_bytes);
             let (total, manager_low_bytes) = (bytes(total), custom.unwrap_or(0));
             let disk = |free| DiskSpace { total, free, reserve_bytes: None, manager_low_bytes };
-            prop_assert!(disk(bytes(low + low / 4)).shortfall(Need::Current, 1).bytes > 0);
+            prop_assert!(disk(bytes(low + low / 4)).shortfall(ImagePriority::Current, 1).bytes > 0);
             prop_assert!(disk(bytes(2 * low)).pressure().bytes > 0);
         }
     }

@@ -27,7 +27,7 @@ use crate::task::types::{Timing, millis};
 use crate::traffic::budgets::{Budgets, Histories};
 use crate::traffic::certificates::Certificates;
 use crate::traffic::departure::Departure;
-use crate::traffic::peers::{Asker, HEARTBEATS_MISSED, Responder};
+use crate::traffic::peers::{HEARTBEATS_MISSED, PeerProber, Responder};
 use crate::traffic::ports::TaskPorts;
 use crate::traffic::proxy_handle::ProxyHandle;
 use crate::traffic::{self, Catalog};
@@ -261,7 +261,7 @@ fn begin(
     };
     let (last_heartbeat, heard) = watch::channel(env.clock.now());
     let (down, taken_out) = watch::channel(BTreeSet::new());
-    let asker = Asker {
+    let prober = PeerProber {
         clock: env.clock.clone(),
         net: env.net.clone(),
         tasks: tasks.clone(),
@@ -278,12 +278,12 @@ fn begin(
         net: env.net.clone(),
         tasks: tasks.clone(),
         security: opening.security.clone(),
-        is_allowed: asker.is_allowed,
+        is_allowed: prober.is_allowed,
         sources: Arc::default(),
     };
     executor.use_image_peers(image_peers.clone());
-    let relay = RelayServer::new(env, &tasks, followed.clone(), asker.is_allowed);
-    tasks.spawn(asker.run());
+    let relay = RelayServer::new(env, &tasks, followed.clone(), prober.is_allowed);
+    tasks.spawn(prober.run());
     let peers = Responder {
         catalog: known.clone(),
         local: healthy.clone(),

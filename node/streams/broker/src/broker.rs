@@ -393,18 +393,18 @@ impl Broker for ClusterBroker {
         })
     }
 
-    fn find<'a>(&'a self, place: &'a TopicPartition, at: At) -> Pending<'a, Option<Found>> {
+    fn find<'a>(&'a self, place: &'a TopicPartition, at: OffsetSpec) -> Pending<'a, Option<Found>> {
         Box::pin(async move {
             let position = self.position(place)?;
             let found = match at {
-                At::Start => Some((position.start, -1)),
-                At::End => Some((position.end, -1)),
-                At::Stable => Some((position.stable, -1)),
-                At::LocalStart | At::LastRemote | At::NextUpload => {
+                OffsetSpec::Start => Some((position.start, -1)),
+                OffsetSpec::End => Some((position.end, -1)),
+                OffsetSpec::Stable => Some((position.stable, -1)),
+                OffsetSpec::LocalStart | OffsetSpec::LastRemote | OffsetSpec::NextUpload => {
                     self.reads.find_tier(place, at)?
                 }
-                At::Time(time) => self.reads.find_time(place, time).await?,
-                At::LatestTime => self.reads.find_latest(place).await?,
+                OffsetSpec::Time(time) => self.reads.find_time(place, time).await?,
+                OffsetSpec::LatestTime => self.reads.find_latest(place).await?,
             };
             let led = self.shared.find(place)?;
             let state = lock(&led.local.state);
@@ -660,7 +660,7 @@ impl Broker for ClusterBroker {
         &'a self,
         user: &'a str,
         name: &'a str,
-        shape: Shape,
+        shape: TopicLayout,
         settings: BTreeMap<String, String>,
         check_only: bool,
     ) -> Pending<'a, TopicInfo, Refusal> {

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use stream::ErrorCode;
 use stream::group::shares::Stamp;
-use stream::group::{Answer, Answers, Change, Groups, Options, Sender, Ticket};
+use stream::group::{Answer, Change, Groups, Options, Responses, Sender, Ticket};
 use tokio::sync::{Notify, oneshot, watch};
 
 /// An entry gets no further group after so many bytes.
@@ -212,7 +212,7 @@ impl Tenure {
     pub(crate) async fn ask(
         &self,
         group: &str,
-        request: impl FnOnce(&mut Groups, Ticket, u64) -> Answers,
+        request: impl FnOnce(&mut Groups, Ticket, u64) -> Responses,
     ) -> Result<Answer, ErrorCode> {
         let (answer, answered) = oneshot::channel();
         self.step(|state, now| {
@@ -444,7 +444,7 @@ impl State {
         }
     }
 
-    fn deliver(&mut self, answers: Answers) {
+    fn deliver(&mut self, answers: Responses) {
         for (ticket, answer) in answers {
             if let Some(waiting) = self.waiting.remove(&ticket) {
                 // A client that is gone needs no answer.

@@ -9,13 +9,13 @@ use crate::command::{Command, Commits, Op, Outcome};
 use crate::local::{LocalPartition, SavedCompaction, State, lock};
 use crate::snapshot::Frozen;
 use crate::{bundle, fences, files, follow};
-use base::disk_error::is_shortage;
+use base::disk_error::is_resource_exhausted;
 use base::types::{ClusterId, GroupId, Index, Revision, Term};
 use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::ConfState;
 use replica::state_machine::{
-    Applied, AppliedEntry, Committed, NotLoaded, Position, SnapshotTarget, StateMachine,
+    Applied, AppliedEntry, Committed, LoadError, Position, SnapshotTarget, StateMachine,
 };
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -567,10 +567,10 @@ impl StateMachine for Machine {
 
     const SAVES_STATE: bool = true;
 
-    fn load_saved(&mut self, is_log_whole: bool) -> Result<Option<Position>, NotLoaded> {
+    fn load_saved(&mut self, is_log_whole: bool) -> Result<Option<Position>, LoadError> {
         let broken = |failure: Failure| match failure {
-            Failure::Full(reason) => NotLoaded::Shortage(reason),
-            Failure::Broken(reason) => NotLoaded::Lost(reason),
+            Failure::Full(reason) => LoadError::Shortage(reason),
+            Failure::Broken(reason) => LoadError::Lost(reason),
         };
         let reading = "reading the state of a partition";
         files::create(&self.dir).map_err(|error| broken(Failure::io(reading)(error)))?;
@@ -579,7 +579,7 @@ impl StateMachine for Machine {
         let durable = match &saved {
             Some(saved) if saved.group != self.group.0 => {
                 let (dir, other) = (self.dir.display(), saved.group);
-                return Err(NotLoaded::Lost(format!(
+                return Err(LoadError::Lost(format!(
                     "{dir} has the records of group {other}: move it back there"
                 )));
             }
@@ -589,7 +589,7 @@ impl StateMachine for Machine {
             None if is_log_whole => 0..0,
             None => {
                 let dir = self.dir.display();
-                return Err(NotLoaded::Lost(format!(
+                return Err(LoadError::Lost(format!(
                     "the file `state` is missing in {dir}"
                 )));
             }
@@ -691,7 +691,7 @@ impl Failure {
     pub(crate) fn io(doing: &'static str) -> impl FnOnce(std::io::Error) -> Failure {
         move |error| {
             let reason = format!("{doing}: {error}");
-            if is_shortage(&error) {
+            if is_resource_exhausted(&error) {
                 Failure::Full(reason)
             } else {
                 Failure::Broken(reason)

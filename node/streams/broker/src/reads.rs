@@ -7,7 +7,7 @@ use crate::local::lock;
 use crate::remote::{NOT_CONFIGURED, Reader};
 use crate::shared::{Led, Shared};
 use bytes::Bytes;
-use kafka::broker::{At, RemoteInfo};
+use kafka::broker::{OffsetSpec, RemoteInfo};
 use rt::IoThread;
 use std::ops::Range;
 use std::sync::Arc;
@@ -111,7 +111,7 @@ impl Reads {
     }
 
     /// An offset at the border between local and remote records.
-    pub(crate) fn find_tier(&self, place: &TopicPartition, at: At) -> Found {
+    pub(crate) fn find_tier(&self, place: &TopicPartition, at: OffsetSpec) -> Found {
         let (led, is_remote) = (
             self.shared.find(place)?,
             self.describe_remote(place).is_some(),
@@ -119,8 +119,8 @@ impl Reads {
         let partition = &lock(&led.local.state).partition;
         let end = partition.remote.end(partition.start);
         let offset = match at {
-            At::LastRemote => (end > partition.start).then_some(end - 1),
-            At::NextUpload => is_remote.then_some(end),
+            OffsetSpec::LastRemote => (end > partition.start).then_some(end - 1),
+            OffsetSpec::NextUpload => is_remote.then_some(end),
             _ => Some(partition.local_start()),
         };
         Ok(offset.map(|offset| (offset, -1)))

@@ -149,7 +149,7 @@ pub(crate) fn read(
 }
 
 fn failure(error: snapshot::Error) -> Failure {
-    if error.is_shortage() {
+    if error.is_resource_exhausted() {
         Failure::Full(error.to_string())
     } else {
         Failure::Broken(error.to_string())
@@ -260,7 +260,7 @@ pub(crate) mod tests {
         let loaded = machine.load_saved(true);
         assert!(matches!(
             loaded,
-            Err(replica::state_machine::NotLoaded::Lost(why)) if why.contains("of group 6")
+            Err(replica::state_machine::LoadError::Lost(why)) if why.contains("of group 6")
         ));
     }
 

@@ -7,7 +7,7 @@ use crate::remote::NOT_CONFIGURED;
 use crate::shared::{Shared, broker_id, leader_of};
 use base::error::{Code, Error};
 use base::types::{GroupId, NodeId};
-use kafka::broker::{PartitionInfo, SettingsEdit, Shape, TopicInfo};
+use kafka::broker::{PartitionInfo, SettingsEdit, TopicInfo, TopicLayout};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ impl ClusterBroker {
         // Without retries: other topics of the same request would wait, too. The client asks again.
         self.shared.control.view().streams().check_removed(name)?;
         check_name(name)?;
-        let creating = self.create(user, name, Shape::default(), BTreeMap::new(), false);
+        let creating = self.create(user, name, TopicLayout::default(), BTreeMap::new(), false);
         match creating.await {
             Err(refusal) if refusal.code == ErrorCode::TopicAlreadyExists => {
                 // Another client was faster, perhaps at another broker.
@@ -47,7 +47,7 @@ impl ClusterBroker {
         &self,
         user: &str,
         name: &str,
-        shape: Shape,
+        shape: TopicLayout,
         settings: BTreeMap<String, String>,
         check_only: bool,
     ) -> Result<TopicInfo, Refusal> {

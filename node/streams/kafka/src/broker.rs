@@ -159,7 +159,7 @@ pub struct Produced {
 
 /// Which offset is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum At {
+pub enum OffsetSpec {
     Start,
     End,
     /// See [`Position::stable`].
@@ -191,7 +191,7 @@ pub struct Setting {
     pub value: String,
     pub is_default: bool,
     /// False if it is only stored and shown.
-    pub is_obeyed: bool,
+    pub has_effect: bool,
     pub value_type: ValueType,
     pub about: &'static str,
 }
@@ -206,7 +206,7 @@ impl Setting {
                 _ => info.value(own).to_owned(),
             },
             is_default: !own.contains_key(info.name),
-            is_obeyed: info.is_obeyed(),
+            has_effect: info.has_effect(),
             value_type: info.value_type,
             about: info.about,
         });
@@ -290,7 +290,7 @@ pub trait Broker: Send + Sync {
         isolation: Isolation,
     ) -> BoxFuture<'a, ()>;
     /// `None` if there is no such record.
-    fn find<'a>(&'a self, place: &'a TopicPartition, at: At) -> Pending<'a, Option<Found>>;
+    fn find<'a>(&'a self, place: &'a TopicPartition, at: OffsetSpec) -> Pending<'a, Option<Found>>;
     /// See [`stream::partition::Partition::end_of_epoch`].
     fn end_of_epoch(
         &self,
@@ -357,7 +357,7 @@ pub trait Broker: Send + Sync {
         &'a self,
         user: &'a str,
         name: &'a str,
-        shape: Shape,
+        shape: TopicLayout,
         settings: BTreeMap<String, String>,
         check_only: bool,
     ) -> Pending<'a, TopicInfo, Refusal>;
@@ -533,7 +533,7 @@ pub trait TransactionCoordinator: Send + Sync {
 
 /// Number of partitions and replicas; `None` for the cluster's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Shape {
+pub struct TopicLayout {
     pub partitions: Option<usize>,
     pub replicas: Option<usize>,
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rt::budget::{Account, Purpose};
 use rt::{Clock, Env, IoThread};
 use std::time::Duration;
-use stream_log::records::{OPENED_BYTES_MAX, RecordsError};
+use stream_log::records::{DECOMPRESSED_BYTES_MAX, RecordsError};
 use stream_log::validation::{Invalid, ValidBatch};
 
 /// By default, clients put at most this much into a batch.
@@ -49,10 +49,13 @@ impl Decompressor {
         // The request holds memory for requests already. A decoder has a copy of its output.
         let memory = owner.reservation(Purpose::Answers);
         let deadline = self.clock.now().plus(MEMORY_WAIT_MAX);
-        memory.resize(2 * OPENED_BYTES_MAX, deadline).await.ok()?;
+        memory
+            .resize(2 * DECOMPRESSED_BYTES_MAX, deadline)
+            .await
+            .ok()?;
         let job = move || {
             let _memory = memory;
-            ValidBatch::new(batch, OPENED_BYTES_MAX)
+            ValidBatch::new(batch, DECOMPRESSED_BYTES_MAX)
         };
         self.long.run(job).await.ok()
     }

@@ -7,7 +7,7 @@ use crate::handlers::{
 };
 use crate::messages::cluster::ApiVersionsResponse;
 use crate::server::Context;
-use crate::wire::{ANSWER_BYTES_MAX, Malformed, Reader, TOO_MANY_ITEMS, Wire, Writer};
+use crate::wire::{Malformed, RESPONSE_BYTES_MAX, Reader, TOO_MANY_ITEMS, Wire, Writer};
 use bytes::{Buf, Bytes, BytesMut};
 use rt::Instant;
 use rt::budget::{Account, Purpose, Reservation};
@@ -239,9 +239,9 @@ impl Envelope {
         }
         message.write(&mut out);
         *earlier = out.bytes;
-        if earlier.len() > ANSWER_BYTES_MAX {
+        if earlier.len() > RESPONSE_BYTES_MAX {
             earlier.truncate(start);
-            let (name, most) = (self.api.name, ANSWER_BYTES_MAX >> 20);
+            let (name, most) = (self.api.name, RESPONSE_BYTES_MAX >> 20);
             return Err(format!(
                 "the response to {name} is larger than {most} MiB: request less data at a time"
             ));

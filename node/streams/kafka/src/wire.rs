@@ -24,7 +24,7 @@ pub const TOO_MANY_ITEMS: Malformed = Malformed("it has too many items: send few
 const TEXT_BYTES_MAX: usize = 16 << 10;
 
 /// Longest answer, bytes. No request that makes sense has a longer one.
-pub const ANSWER_BYTES_MAX: usize = 32 << 20;
+pub const RESPONSE_BYTES_MAX: usize = 32 << 20;
 
 /// Reads the values of one message.
 #[derive(Debug)]
@@ -175,7 +175,7 @@ pub trait Wire: Sized {
     /// Writes the value as one of an array, unless the message is too long already. Nobody gets
     /// such a message.
     fn write_element(&self, to: &mut Writer) {
-        if to.bytes.len() <= ANSWER_BYTES_MAX {
+        if to.bytes.len() <= RESPONSE_BYTES_MAX {
             self.write(to);
         }
     }

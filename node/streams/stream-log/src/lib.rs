@@ -44,7 +44,7 @@ mod tests;
 pub use replacement::Replacement;
 pub use scrub::Scrubbed;
 
-use base::disk_error::is_shortage;
+use base::disk_error::is_resource_exhausted;
 use batch::BatchError;
 use bytes::Bytes;
 use disk::{Dir, TEMPORARY_SUFFIX};
@@ -100,7 +100,7 @@ pub enum Error {
 
 impl Error {
     fn io(doing: &'static str, source: io::Error) -> Error {
-        if is_shortage(&source) {
+        if is_resource_exhausted(&source) {
             Error::Full(source)
         } else {
             Error::Io { doing, source }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use std::borrow::Cow;
 
 /// Longest records of a compressed batch that are opened, bytes.
-pub const OPENED_BYTES_MAX: usize = 16 << 20;
+pub const DECOMPRESSED_BYTES_MAX: usize = 16 << 20;
 
 /// Most headers of a record that is decoded. Each takes far more memory than bytes in the batch.
 pub const HEADERS_MAX: i64 = 10_000;
@@ -17,7 +17,7 @@ pub const HEADERS_MAX: i64 = 10_000;
 /// Why the records of a batch cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordsError {
-    #[error("they have more than {OPENED_BYTES_MAX} bytes when decompressed")]
+    #[error("they have more than {DECOMPRESSED_BYTES_MAX} bytes when decompressed")]
     TooLong,
     #[error("they cannot be decompressed: {0}")]
     Compression(String),
@@ -137,7 +137,7 @@ impl Records {
         let body = batch.slice_ref(body.ok_or(RecordsError::Invalid)?);
         let body = match header.codec() {
             0 => body,
-            codec => compression::open(codec, &body, OPENED_BYTES_MAX)?.into(),
+            codec => compression::open(codec, &body, DECOMPRESSED_BYTES_MAX)?.into(),
         };
         let left = header.record_count;
         Ok(Records {
@@ -149,7 +149,7 @@ impl Records {
     }
 
     /// Length of all records without compression.
-    pub fn opened_bytes(&self) -> usize {
+    pub fn decompressed_bytes(&self) -> usize {
         self.body.len()
     }
 
@@ -241,7 +241,7 @@ impl<'a> Opened<'a> {
         let body = body.ok_or(RecordsError::Invalid)?;
         let body = match header.codec() {
             0 => Cow::Borrowed(body),
-            codec => Cow::Owned(compression::open(codec, body, OPENED_BYTES_MAX)?),
+            codec => Cow::Owned(compression::open(codec, body, DECOMPRESSED_BYTES_MAX)?),
         };
         let opened = Opened { header, body };
         let (mut next, mut count, mut bytes) = (0, 0, 0);

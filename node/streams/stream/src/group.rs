@@ -138,7 +138,7 @@ enum NotJoined {
 }
 
 /// Answers of one step, in order.
-pub type Answers = Vec<(Ticket, Answer)>;
+pub type Responses = Vec<(Ticket, Answer)>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
@@ -215,7 +215,7 @@ impl Groups {
     }
 
     /// A member joins, or joins again.
-    pub fn join(&mut self, mut join: Join, ticket: Ticket, now: u64) -> Answers {
+    pub fn join(&mut self, mut join: Join, ticket: Ticket, now: u64) -> Responses {
         if join.rebalance_ms == 0 {
             join.rebalance_ms = join.session_ms;
         }
@@ -235,7 +235,7 @@ impl Groups {
         join: Join,
         ticket: Ticket,
         now: u64,
-        answers: &mut Answers,
+        answers: &mut Responses,
     ) -> Result<(), NotJoined> {
         let refuse = |code| Err(NotJoined::Refused(code));
         if join.group.is_empty() {
@@ -337,7 +337,7 @@ impl Groups {
         assignments: Vec<(String, Bytes)>,
         ticket: Ticket,
         now: u64,
-    ) -> Answers {
+    ) -> Responses {
         let mut answers = Vec::new();
         let bytes: Vec<usize> = assignments
             .iter()
@@ -370,7 +370,7 @@ impl Groups {
 
     /// Removes a member. Its partitions go to others at once. A static member may leave by its
     /// instance id alone.
-    pub fn leave(&mut self, sender: &Sender, now: u64) -> (Result<(), ErrorCode>, Answers) {
+    pub fn leave(&mut self, sender: &Sender, now: u64) -> (Result<(), ErrorCode>, Responses) {
         let mut answers = Vec::new();
         if let Some(group) = self.consumers.get_mut(&sender.group) {
             let result = group.evict(sender);
@@ -418,7 +418,7 @@ impl Groups {
 
     /// Removes members that were silent too long, and ends rebalances. Call it at
     /// [`Groups::next_deadline`].
-    pub fn tick(&mut self, now: u64) -> Answers {
+    pub fn tick(&mut self, now: u64) -> Responses {
         let mut answers = Vec::new();
         for (name, group) in &mut self.groups {
             let before = (group.phase, group.members.len());

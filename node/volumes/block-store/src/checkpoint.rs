@@ -10,7 +10,7 @@ use block::Header;
 use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::ConfState;
-use replica::state_machine::{NotLoaded, SnapshotTarget};
+use replica::state_machine::{LoadError, SnapshotTarget};
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -63,17 +63,17 @@ pub(crate) fn save(dir: &Path, group: GroupId, state: &State, table: &Table) -> 
 }
 
 /// The checkpoint in `dir`. A missing one counts as lost.
-pub(crate) fn load(dir: &Path, group: GroupId) -> Result<(State, Table), NotLoaded> {
+pub(crate) fn load(dir: &Path, group: GroupId) -> Result<(State, Table), LoadError> {
     let path = dir.join(NAME);
-    let lost = |why: &str| NotLoaded::Lost(format!("{} {why}", path.display()));
+    let lost = |why: &str| LoadError::Lost(format!("{} {why}", path.display()));
     // A transient error would cost a full resync.
     let bytes = fs::read(&path).or_else(|_| fs::read(&path));
     let bytes = bytes.map_err(|error| {
         let reason = format!("cannot read {}: {error}", path.display());
         if is_unreadable(&error) || error.kind() == io::ErrorKind::NotFound {
-            NotLoaded::Lost(reason)
+            LoadError::Lost(reason)
         } else {
-            NotLoaded::Shortage(reason)
+            LoadError::Shortage(reason)
         }
     })?;
     let (format, rest) = (bytes.split_last_chunk::<8>())
@@ -84,7 +84,7 @@ pub(crate) fn load(dir: &Path, group: GroupId) -> Result<(State, Table), NotLoad
     if format != FORMAT {
         // It is not lost, and must not be overwritten.
         let refusal = base::format_version::refusal("the replica", format, FORMAT);
-        return Err(NotLoaded::Shortage(refusal));
+        return Err(LoadError::Shortage(refusal));
     }
     let rest = rest.strip_prefix(group.0.to_le_bytes().as_slice());
     let mut rest = rest.ok_or_else(|| lost("belongs to another volume"))?;

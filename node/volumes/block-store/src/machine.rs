@@ -15,7 +15,7 @@ use block::protocol::READ_BLOCKS_MAX;
 use block::{Command, Header, LeaseTimer, Read, ReadError, ReadOutput, Verdict};
 use bytes::Bytes;
 use replica::state_machine::{
-    Applied, AppliedEntry, Committed, NotLoaded, Position, SnapshotTarget, StateMachine,
+    Applied, AppliedEntry, Committed, LoadError, Position, SnapshotTarget, StateMachine,
 };
 use rt::Clock;
 use std::fs::{self, OpenOptions};
@@ -283,17 +283,17 @@ impl StateMachine for Machine {
 
     const SAVES_STATE: bool = true;
 
-    fn load_saved(&mut self, is_log_whole: bool) -> Result<Option<Position>, NotLoaded> {
+    fn load_saved(&mut self, is_log_whole: bool) -> Result<Option<Position>, LoadError> {
         let dir = self.dir();
         let (state, table) = match checkpoint::load(&dir, self.setup.group) {
             Ok((state, table)) if state.index > 0 => (Ok(state), table),
             Ok((_, table)) => (Err("its resync is not complete".to_owned()), table),
             // With an empty table, nothing in the other files counts.
-            Err(NotLoaded::Lost(reason)) => (Err(reason), Table::default()),
+            Err(LoadError::Lost(reason)) => (Err(reason), Table::default()),
             Err(shortage) => return Err(shortage),
         };
         self.volume = Some(self.open_files(table).map_err(|error| {
-            NotLoaded::Shortage(format!("cannot open {}: {error}", dir.display()))
+            LoadError::Shortage(format!("cannot open {}: {error}", dir.display()))
         })?);
         let loaded = match state {
             Ok(state) => {
@@ -301,7 +301,7 @@ impl StateMachine for Machine {
                 Ok(Some((self.position(), self.state.conf.clone())))
             }
             Err(_) if is_log_whole => Ok(None),
-            Err(reason) => Err(NotLoaded::Lost(reason)),
+            Err(reason) => Err(LoadError::Lost(reason)),
         };
         self.on_saved();
         self.publish();

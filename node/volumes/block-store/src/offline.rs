@@ -7,7 +7,7 @@ use crate::volume::{DIR, Volume};
 use base::types::{GroupId, Index};
 use block::{Command, Header, Verdict};
 use raft::eraftpb::EntryType;
-use replica::state_machine::NotLoaded;
+use replica::state_machine::LoadError;
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -61,8 +61,8 @@ fn load(replica: &StoredReplica<'_>, dir: &Path) -> Result<(State, Table), Strin
     let base = (log.entries.first()).map_or(mark.index.0, |first| first.index.0 - 1);
     let (mut state, table) = match checkpoint::load(dir, replica.group) {
         Ok(saved) => saved,
-        Err(NotLoaded::Lost(_)) if base == replica.first.0 => Default::default(),
-        Err(NotLoaded::Lost(reason) | NotLoaded::Shortage(reason)) => return Err(reason),
+        Err(LoadError::Lost(_)) if base == replica.first.0 => Default::default(),
+        Err(LoadError::Lost(reason) | LoadError::Shortage(reason)) => return Err(reason),
     };
     state.index = state.index.max(replica.first.0);
     if state.index < base {

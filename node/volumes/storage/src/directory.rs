@@ -25,7 +25,7 @@ use std::path::Path;
 use transport::Identity;
 
 const SAVED_FILE: &str = "desired";
-pub(crate) const DAMAGED_PREFIX: &str = "damaged-";
+pub(crate) const CORRUPT_PREFIX: &str = "damaged-";
 
 pub(crate) struct Opened {
     pub lock: DirLock,
@@ -100,7 +100,7 @@ pub(crate) fn open(
     };
     if known.is_none() {
         if dirs.groups.try_exists().map_err(failed)? {
-            let aside = dir.join(format!("{DAMAGED_PREFIX}{unused}"));
+            let aside = dir.join(format!("{CORRUPT_PREFIX}{unused}"));
             std::fs::rename(&dirs.groups, &aside).map_err(failed)?;
             tracing::error!(
                 kept = %aside.display(),
@@ -176,10 +176,10 @@ fn with_checksum(json: &str) -> String {
 }
 
 /// Deletes what earlier incarnations have left of `group`, and their logs with the last replica.
-pub(crate) fn remove_damaged(dir: &Path, group: GroupId) -> Result<(), String> {
+pub(crate) fn remove_corrupt(dir: &Path, group: GroupId) -> Result<(), String> {
     let own = group.0.to_string();
     for name in datadir::entry_names(dir)? {
-        if !name.starts_with(DAMAGED_PREFIX) {
+        if !name.starts_with(CORRUPT_PREFIX) {
             continue;
         }
         let aside = dir.join(name);

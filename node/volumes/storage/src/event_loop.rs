@@ -8,10 +8,10 @@ use base::sync::lock;
 use base::types::{GroupId, Index, NODE_GROUP, NodeId, Term};
 use host::datadir::Volumes;
 use host::groups::GroupRequest;
-use host::groups::log::{GroupsLog, NotOpened};
+use host::groups::log::{GroupsLog, OpenLogError};
 use host::groups::set::GroupSet;
 use host::limits::disk::DiskState;
-use host::limits::stall::Pace;
+use host::limits::stall::ApplyProgress;
 use host::{Host, Shared, TaskResult};
 use raft::eraftpb::{Message, MessageType};
 use rt::Instant;
@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use store::SpaceKeeper;
+use store::SpaceReclaimer;
 use tokio::sync::{mpsc, oneshot};
 use transport::{Identity, Inbound};
 
@@ -60,7 +60,7 @@ impl EventLoop {
     ) -> Self {
         let now = shared.env.clock.now();
         let log = GroupsLog::new(&shared, &identity);
-        let disk = DiskState::new(now, SpaceKeeper::default(), volumes);
+        let disk = DiskState::new(now, SpaceReclaimer::default(), volumes);
         let (sender, results) = mpsc::channel(RESULTS_LEN_MAX);
         let mut host = Host::new(shared, identity, None, log, disk, sender);
         host.open_groups_log();
@@ -161,7 +161,7 @@ impl EventLoop {
 
     /// The result of the process, if it ends now.
     fn result(&self) -> Option<Result<(), String>> {
-        if let Some(NotOpened::Failed(reason) | NotOpened::Lost(reason)) =
+        if let Some(OpenLogError::Failed(reason) | OpenLogError::Lost(reason)) =
             self.host.groups_log.fault()
         {
             let dir = self.context.dir.display();
@@ -346,7 +346,7 @@ impl EventLoop {
             from,
             messages,
             read_only,
-            Pace::Normal,
+            ApplyProgress::Normal,
         );
     }
 }

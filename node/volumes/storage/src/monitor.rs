@@ -245,7 +245,7 @@ impl Monitor {
             let dir = context.dir.clone();
             let job = context
                 .copy_thread
-                .run(move || directory::remove_damaged(&dir, group));
+                .run(move || directory::remove_corrupt(&dir, group));
             if let Ok(Err(error)) = job.await {
                 tracing::warn!(%error, "cannot delete a replica whose log was lost");
             }

@@ -59,15 +59,15 @@ pub fn recover(dir: &Path, group: GroupId, out: &Path) -> Result<(Recovered, boo
 }
 
 /// Whether `dir` has replicas whose log was lost.
-pub fn is_set_aside(dir: &Path) -> bool {
+pub fn has_quarantined_replicas(dir: &Path) -> bool {
     let name = dir.file_name().unwrap_or_default();
     name.to_string_lossy()
-        .starts_with(directory::DAMAGED_PREFIX)
+        .starts_with(directory::CORRUPT_PREFIX)
 }
 
 fn dirs_of(dir: &Path) -> Dirs {
     let mut dirs = Dirs::new(dir);
-    if is_set_aside(dir) {
+    if has_quarantined_replicas(dir) {
         (dirs.groups, dirs.groups_log) = (dir.to_owned(), dir.join("log"));
     }
     dirs

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tls::Tls;
 use tokio::sync::watch;
-use transport::security::NoJoins;
+use transport::security::RejectJoins;
 use transport::{Identity, PeerAddress, PeerPolicy, Security};
 
 // The first byte of a request. That of a proposal has only the two flags.
@@ -68,7 +68,7 @@ impl PeerAccess {
         Security {
             tls: self.tls.clone(),
             requires_certificates: self.requires_certificates.subscribe(),
-            issuer: Arc::new(NoJoins),
+            issuer: Arc::new(RejectJoins),
         }
     }
 

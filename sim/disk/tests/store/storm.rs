@@ -26,7 +26,7 @@ use std::os::fd::FromRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use store::{Error, SpaceKeeper, Store};
+use store::{Error, SpaceReclaimer, Store};
 
 /// Parameters of one run.
 #[derive(Clone, Copy)]
@@ -200,8 +200,8 @@ async fn node(name: String, oracle: Arc<Mutex<Oracle>>) {
             return;
         }
     };
-    let keeper = SpaceKeeper::default();
-    store.set_keeper(&keeper);
+    let keeper = SpaceReclaimer::default();
+    store.set_reclaimer(&keeper);
     loop {
         let count = thread_rng().gen_range(1..20);
         let (from, to) = {

@@ -154,7 +154,7 @@ fn constraints_that_cannot_go_call_for_a_worker() {
     arm.machines[0].platform = "linux/arm64".to_owned();
     let keys = "deploy: {replicas: 2, placement: {constraints: [node.hostname == a1]}}";
     let mut counted = cluster(&[("web", keys)]);
-    counted.services[0].assumed = blueprint::Assumed {
+    counted.services[0].assumed = blueprint::AssumedConstraints {
         constraints: vec!["node.labels.tier == front".to_owned()],
         stand_in: Some("node.name == a1".to_owned()),
     };

@@ -60,7 +60,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 fn main() -> ExitCode {
     abort_on_panic();
     let args: Vec<String> = std::env::args().collect();
-    if args.get(1).is_some_and(|word| word == real::KEEP) {
+    if args.get(1).is_some_and(|word| word == real::RUN_KEEPER) {
         return ExitCode::from(real::keep(&args[2..]));
     }
     if args

@@ -3,7 +3,7 @@
 use pprof::{ProfilerGuardBuilder, Report};
 use pprof_alloc::{DEFAULT_PPROF_SAMPLE_RATE, PPROF_SAMPLE_RATE_ENV};
 use prost::encoding::{bytes, string, uint64};
-use rt::process::{EndProfile, Profile, Profiler};
+use rt::process::{Profile, ProfileGuard, Profiler};
 use std::collections::BTreeMap;
 
 /// Samples for each second of processor time. Not a divisor of the timers.
@@ -13,7 +13,7 @@ const UNSAMPLED: [&str; 4] = ["libc", "libgcc", "pthread", "vdso"];
 
 pub(crate) const PROFILER: Profiler = Profiler { begin_cpu, heap };
 
-fn begin_cpu() -> Result<EndProfile, String> {
+fn begin_cpu() -> Result<ProfileGuard, String> {
     let builder = ProfilerGuardBuilder::default().frequency(FREQUENCY);
     let failed = |error| format!("cannot collect a CPU profile: {error}");
     let guard = builder.blocklist(&UNSAMPLED).build().map_err(failed)?;

@@ -16,7 +16,7 @@ use manager_api::Handle;
 use operator::sites::drill::{Check, CopyDrill, CopyResult};
 use restore::from_backup;
 use rt::Env;
-use rt::processes::{Command, KillWith};
+use rt::processes::{Command, KillTrigger};
 use service::Desired;
 use service::spec::Mode;
 use state::ClusterState;
@@ -147,7 +147,7 @@ async fn run_check(
         env: variables(env, node, home).await?,
         stdout: Some(output.path().to_owned()),
         stderr: Some(output.path().to_owned()),
-        kill_with: KillWith::Program,
+        kill_with: KillTrigger::Program,
         ..Command::default()
     };
     let Err(mut failure) = site::hook::run_program(env, command, timeout).await else {

@@ -50,7 +50,7 @@ fn write(args: &VolumeImage) -> Result<(Recovered, bool), Error> {
     let dirs = ["worker/storage", "storage", ""].map(|inner| Path::new(&args.dir).join(inner));
     let dir = dirs
         .iter()
-        .find(|dir| dir.join("groups").is_dir() || offline::is_set_aside(dir));
+        .find(|dir| dir.join("groups").is_dir() || offline::has_quarantined_replicas(dir));
     let dir = dir.ok_or_else(|| {
         let message = format!("there are no replicas in {}", args.dir);
         Error::usage(message, "use the data directory of a worker, as root")

@@ -184,7 +184,7 @@ pub(crate) async fn start(
         .with_networking(networking)
         .with_secrets_dir(&means.secrets_dir);
     if means.ends_with_program {
-        process = process.killed_with_program();
+        process = process.kill_tasks_on_exit();
     }
     let executor: Arc<dyn Executor> = match runtime {
         None => Arc::new(process),

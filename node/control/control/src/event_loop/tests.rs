@@ -266,7 +266,12 @@ impl ManualNode {
     }
 
     async fn wait_for_copy_problem(&mut self) {
-        while self.inner.host.copy_problem(self.clock.now()).is_none() {
+        while self
+            .inner
+            .host
+            .replication_problem(self.clock.now())
+            .is_none()
+        {
             let input = self.clock.real.timeout(WAIT_TIMEOUT, self.inner.next());
             let input = input.await.expect("the shortage is reported in time");
             self.inner.handle_input(input);
@@ -477,7 +482,7 @@ async fn an_installation_that_lacks_space_is_reported_and_gets_the_space_of_unre
     let (written_at, now) = (node.clock.now(), node.pass(Duration::from_secs(1_000)));
     node.accept_snapshot();
     node.wait_for_copy_problem().await;
-    let problem = node.inner.host.copy_problem(now).unwrap();
+    let problem = node.inner.host.replication_problem(now).unwrap();
     assert!(problem.contains("cannot be installed: the disk is full"));
     let demand = SnapshotDemand {
         follower: Some(NodeId(2)),
@@ -563,6 +568,10 @@ async fn a_partition_whose_snapshot_does_not_fit_is_reported() {
     });
     let fetched = GroupResult::SnapshotFetched(FetchResult { message, result });
     node.deliver(GroupEvent::Result(fetched));
-    let problem = node.inner.host.copy_problem(node.clock.now()).unwrap();
+    let problem = node
+        .inner
+        .host
+        .replication_problem(node.clock.now())
+        .unwrap();
     assert!(problem.ends_with(": it does not fit"), "{problem}");
 }

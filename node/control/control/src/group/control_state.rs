@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use store::snapshot::SnapshotInfo;
-use store::{SpaceKeeper, Store, StoreView, snapshot};
+use store::{SpaceReclaimer, Store, StoreView, snapshot};
 
 /// Memory of one batch, bytes. A batch ends when its entries use more.
 pub const BATCH_BYTES_MAX: usize = 16 << 20;
@@ -89,7 +89,7 @@ pub(crate) struct ControlState {
     knobs: Knobs,
     threads: StoreThreads,
     /// Watches the space of the store, also after it was replaced.
-    keeper: SpaceKeeper,
+    reclaimer: SpaceReclaimer,
     /// The cluster state in the store; none until it is loaded.
     cluster: Option<Arc<ClusterState>>,
     pub(super) key_counts: kv::KeyCounts,
@@ -116,22 +116,22 @@ impl StoreThreads {
 impl ControlState {
     /// The state in `store`, a directory below `dir`.
     pub(crate) fn new(store: Store, dir: PathBuf, threads: StoreThreads, knobs: &Knobs) -> Self {
-        let keeper = SpaceKeeper::default();
-        store.set_keeper(&keeper);
+        let reclaimer = SpaceReclaimer::default();
+        store.set_reclaimer(&reclaimer);
         ControlState {
             store: Some(store),
             dir,
             knobs: knobs.clone(),
             threads,
-            keeper,
+            reclaimer,
             cluster: None,
             key_counts: kv::KeyCounts::default(),
         }
     }
 
     /// Watches the space of the store, also after a snapshot has replaced it.
-    pub(crate) fn space_keeper(&self) -> SpaceKeeper {
-        self.keeper.clone()
+    pub(crate) fn space_keeper(&self) -> SpaceReclaimer {
+        self.reclaimer.clone()
     }
 
     /// None while its replacement waits for disk space, or if that failed and the node ends.
@@ -193,7 +193,7 @@ impl ControlState {
         result: Result<Applied<Self>, store::Error>,
     ) -> Result<Applied<Self>, String> {
         match result {
-            Err(error) if error.is_shortage() => {
+            Err(error) if error.is_resource_exhausted() => {
                 let mut applied = shortage(&error);
                 applied.changes.is_read_short = matches!(error, store::Error::State(_));
                 Ok(applied)
@@ -229,7 +229,7 @@ impl StateMachine for ControlState {
     fn install(&mut self, file: &Path) -> Result<Applied<Self>, String> {
         // First, because the old store is what the right version continues with.
         let meta = match snapshot::read_meta(file) {
-            Err(error) if error.is_shortage() => return Ok(shortage(&error)),
+            Err(error) if error.is_resource_exhausted() => return Ok(shortage(&error)),
             other => other.map_err(|error| error.to_string())?,
         };
         level::check_state(meta.feature_level, self.knobs.feature_level_max)
@@ -240,7 +240,7 @@ impl StateMachine for ControlState {
         self.key_counts = kv::KeyCounts::default();
         let (store, meta) = match self.load(file) {
             Ok(loaded) => loaded,
-            Err(error) if error.is_shortage() => return Ok(shortage(&error)),
+            Err(error) if error.is_resource_exhausted() => return Ok(shortage(&error)),
             Err(error) => return Err(error.to_string()),
         };
         self.store = Some(store);
@@ -254,7 +254,10 @@ impl StateMachine for ControlState {
             level::record(&self.dir, applied.changes.feature_level)?;
             Ok(applied)
         });
-        if finished.as_ref().is_err_and(store::Error::is_shortage) {
+        if finished
+            .as_ref()
+            .is_err_and(store::Error::is_resource_exhausted)
+        {
             // Nobody may read a state that the replica does not know of.
             (self.store, self.cluster) = (None, None);
         }
@@ -289,7 +292,7 @@ impl ControlState {
     /// Loads a snapshot file into a new store, which replaces all others.
     fn load(&self, file: &Path) -> Result<(Store, snapshot::Meta), snapshot::Error> {
         let store = Store::create(&self.dir, &self.knobs)?;
-        store.set_keeper(&self.keeper);
+        store.set_reclaimer(&self.reclaimer);
         let meta = snapshot::load(file, &store)?;
         Ok((store, meta))
     }
@@ -388,7 +391,7 @@ impl ControlState {
         if let Some(changed) = changed {
             // After a crash this node accepts connections before it has applied the log again. It
             // must not do that by settings that are days old.
-            if changed.access.accepts_others_than(&cluster.access) {
+            if changed.access.accept_policy_differs(&cluster.access) {
                 Self::seal(store)?;
             }
             applied.changes.cluster = Some(changed);
@@ -414,7 +417,7 @@ impl ControlState {
     fn seal(store: &Store) -> Result<(), store::Error> {
         match store.seal() {
             // The log keeps the entries that the store needs.
-            Err(error) if error.is_shortage() => Ok(()),
+            Err(error) if error.is_resource_exhausted() => Ok(()),
             other => other,
         }
     }

@@ -36,7 +36,7 @@ impl Control {
             let error = conflict(format!("member {} is replacing member {id}", next.id));
             return Err(error.hint("demote the new member when it has become a voter"));
         }
-        self.check_majority_without(host, id)?;
+        self.check_quorum_without(host, id)?;
         if id == host.identity.id {
             if let Some(target) = self.group.replica.best_transfer_target(host.now()) {
                 self.step(host, Input::Transfer(target));

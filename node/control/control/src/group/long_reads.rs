@@ -42,14 +42,14 @@ const LAG_MAX: u64 = 1_000;
 const VERIFY_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Reports to the event loop that a read found the store damaged.
-pub(super) struct DamageReporter {
+pub(super) struct CorruptionReporter {
     group: GroupId,
     results: mpsc::Sender<TaskResult>,
     /// Generation of the store at the start of the read.
     generation: u64,
 }
 
-impl DamageReporter {
+impl CorruptionReporter {
     /// Checks the result of a read.
     pub(super) fn check<T>(&self, found: &Result<T, ReadError>) {
         if let Err(ReadError::State(error)) = found
@@ -114,7 +114,7 @@ struct SlicedRead<C: Cursor> {
     slice: ReadBudget,
     /// A larger result would not fit into the memory for all clients.
     bytes_max: usize,
-    alarm: DamageReporter,
+    alarm: CorruptionReporter,
     reply: Reply<(C::Done, ReadFreshness)>,
 }
 
@@ -152,8 +152,8 @@ impl<C: Cursor> SlicedRead<C> {
 
 impl Control {
     /// For reads that start now.
-    pub(super) fn damage_reporter(&self, host: &Host) -> DamageReporter {
-        DamageReporter {
+    pub(super) fn corruption_reporter(&self, host: &Host) -> CorruptionReporter {
+        CorruptionReporter {
             group: self.group.id,
             results: host.results.clone(),
             generation: self.group.files.generation(),
@@ -162,7 +162,7 @@ impl Control {
 
     /// Compares the records of a reopened store with its state hash, while the node works.
     pub(crate) fn verify_store(&self, host: &Host, verification: Verification) {
-        let (reporter, thread) = (self.damage_reporter(host), host.snapshot_thread.clone());
+        let (reporter, thread) = (self.corruption_reporter(host), host.snapshot_thread.clone());
         let (clock, verification) = (host.shared.env.clock.clone(), Arc::new(verification));
         host.shared.tasks.spawn(async move {
             loop {
@@ -216,7 +216,7 @@ impl Control {
         let (metrics, timer) = (host.shared.metrics.clone(), clock.clone());
         let (thread, alarm) = (
             self.reads.threads.ranges.clone(),
-            self.damage_reporter(host),
+            self.corruption_reporter(host),
         );
         let mut job = thread.run(move || {
             let state = lock(&machine);
@@ -316,7 +316,7 @@ impl Control {
         let Some(permit) = self.reads.threads.reserve() else {
             return respond_error(reply, too_many());
         };
-        let (machine, alarm) = (self.group.applier.machine(), self.damage_reporter(host));
+        let (machine, alarm) = (self.group.applier.machine(), self.corruption_reporter(host));
         let job = self.reads.threads.ranges.run(move || {
             if reply.is_closed() {
                 return;
@@ -339,7 +339,7 @@ impl Control {
         let Ok(permit) = Arc::clone(&self.reads.threads.far_permits).try_acquire_owned() else {
             return respond_error(query.reply, too_many());
         };
-        let (machine, alarm) = (self.group.applier.machine(), self.damage_reporter(host));
+        let (machine, alarm) = (self.group.applier.machine(), self.corruption_reporter(host));
         let job = self.reads.threads.far_history.run(move || {
             if !query.reply.is_closed() {
                 execute_history_query(&current_view(&machine), query, &alarm);

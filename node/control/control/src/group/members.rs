@@ -258,13 +258,13 @@ impl Control {
             );
         }
         if voters.contains(&id.0) {
-            self.check_majority_without(host, id)?;
+            self.check_quorum_without(host, id)?;
         }
         Ok(conf_change(ConfChangeType::RemoveNode, member))
     }
 
     /// Checks that a majority of the voters other than the voter `id` is alive, and has caught up.
-    pub(super) fn check_majority_without(&self, host: &Host, id: NodeId) -> Result<(), Error> {
+    pub(super) fn check_quorum_without(&self, host: &Host, id: NodeId) -> Result<(), Error> {
         let (voters, progress) = (self.raft().configuration().voters, self.progress(host));
         let rest = voters.len() - 1;
         let alive = voters

@@ -404,7 +404,7 @@ impl Control {
             };
             match state.as_ref().and_then(|state| state.store()) {
                 Some(store) if is_idle => store.close(),
-                Some(store) => store.excuse_start(),
+                Some(store) => store.discard_start_attempt(),
                 None => Ok(()),
             }
         };
@@ -415,7 +415,7 @@ impl Control {
     }
 
     /// After a failure: if the store was found damaged, the next start rebuilds it.
-    pub(crate) async fn give_up_damaged_store(&mut self) {
+    pub(crate) async fn abandon_corrupt_store(&mut self) {
         if !self.group.files.is_state_corrupt() {
             return;
         }

@@ -6,7 +6,7 @@ use super::control_state::Question;
 use super::responder::Responder;
 use base::types::{CONTROL_GROUP, Role};
 use host::Host;
-use host::limits::stall::{Pace, STALLED};
+use host::limits::stall::{ApplyProgress, STALLED};
 use kv::command::{Compact, LeaseExpire};
 use replica::Input;
 use rt::Instant;
@@ -33,7 +33,7 @@ impl Control {
 
     /// Why this node should not lead the control group; none if it may.
     pub(crate) fn yield_reason(&self, host: &Host, now: Instant) -> Option<&'static str> {
-        let has_stalled = self.group.applier.pace(now) == Pace::Stalled;
+        let has_stalled = self.group.applier.pace(now) == ApplyProgress::Stalled;
         if self.is_stopping() {
             // The transfer that began with the shutdown may have failed.
             Some("the node is stopping")

@@ -1,13 +1,13 @@
 //! Reads: when the applied state is recent enough, they run on I/O threads, on views of the state.
 
 use super::control_state::ControlState;
-use super::long_reads::{DamageReporter, ReadThreads, millis};
+use super::long_reads::{CorruptionReporter, ReadThreads, millis};
 use super::{Control, respond_error};
 use base::error::{Code, Error, Leader};
 use base::sync::lock;
 use base::types::{Consistency, Index, Revision, Role};
 use host::Host;
-use host::limits::stall::Pace;
+use host::limits::stall::ApplyProgress;
 use kv::command::{Get, GetDone, Txn, TxnDone};
 use kv::{HistoryQuery, RangeCursor, TxnCursor, WatchBatch};
 use manager_api::ReadFreshness;
@@ -254,7 +254,7 @@ impl Control {
             "this node has had no contact with a leader for several seconds, so it may miss new \
              events"
         } else if self.raft().role() != Role::Leader
-            && self.group.applier.pace(host.now()) == Pace::Stalled
+            && self.group.applier.pace(host.now()) == ApplyProgress::Stalled
         {
             // A leader hands over first. If it cannot, no other node is better.
             "this node has applied no entries for several seconds, so it may miss new events"
@@ -282,7 +282,7 @@ impl Control {
         if queries.is_empty() {
             return;
         }
-        let (machine, alarm) = (self.group.applier.machine(), self.damage_reporter(host));
+        let (machine, alarm) = (self.group.applier.machine(), self.corruption_reporter(host));
         let job = self.reads.threads.history.run(move || {
             let view = current_view(&machine);
             let queries = queries.into_iter().filter(|query| !query.reply.is_closed());
@@ -319,7 +319,7 @@ impl Control {
         let machine = self.group.applier.machine();
         let count = reads.len();
         let clock = host.shared.env.clock.clone();
-        let alarm = self.damage_reporter(host);
+        let alarm = self.corruption_reporter(host);
         let job = self.reads.threads.keys.run(move || {
             let view = current_view(&machine);
             let answer =
@@ -370,7 +370,7 @@ pub(super) fn execute_history_query(
         memory,
         reply,
     }: HistoryRead,
-    alarm: &DamageReporter,
+    alarm: &CorruptionReporter,
 ) {
     let view = match view {
         Ok(view) => view,
@@ -400,7 +400,7 @@ fn read_key(
     get: &Get,
     options: &ReadOptions,
     age: Option<Duration>,
-    alarm: &DamageReporter,
+    alarm: &CorruptionReporter,
 ) -> ReadResult {
     let answer = kv::read(view.as_ref().map_err(Error::clone)?, get, 1);
     alarm.check(&answer);

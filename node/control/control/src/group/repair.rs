@@ -68,7 +68,7 @@ impl Control {
             let error = Error::new(Code::Conflict, "this manager is already scanning its store");
             return respond_error(reply, error.hint("wait for the other `cluster verify`"));
         };
-        let (machine, reporter) = (self.group.applier.machine(), self.damage_reporter(host));
+        let (machine, reporter) = (self.group.applier.machine(), self.corruption_reporter(host));
         let job = host.snapshot_thread.run(move || {
             let found = current_view(&machine).and_then(|view| {
                 let checked = check_records(&view).map_err(ReadError::from);

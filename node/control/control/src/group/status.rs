@@ -76,7 +76,7 @@ impl Control {
             host.is_log_stalled(now) || self.group.applier.stalled_since(now).is_some(),
         );
         let no_snapshot = self.group.files.recent_error(now);
-        let no_snapshot = no_snapshot.or_else(|| host.copy_problem(now));
+        let no_snapshot = no_snapshot.or_else(|| host.replication_problem(now));
         let partitions_lost = host.groups_log.lost_reason();
         self.shared.status.send_if_modified(|status| {
             let before = (

@@ -81,7 +81,7 @@ impl PendingCertificate {
     /// Saves the certificate, and uses it from now on.
     pub(crate) async fn accept(self, shared: &Shared, joined: &Joined) -> Result<(), Error> {
         let broken = |reason: String| Error::new(Code::Internal, reason);
-        let credentials = Credentials::from_answer(self.key, &joined.certificate);
+        let credentials = Credentials::from_response(self.key, &joined.certificate);
         let credentials = credentials.map_err(|error| broken(error.to_string()))?;
         let installed = shared.tls.install(&credentials);
         installed.map_err(|error| broken(error.to_string()))?;

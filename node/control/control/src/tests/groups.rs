@@ -633,7 +633,7 @@ async fn a_damaged_log_of_groups_leaves_the_control_group_alone() {
     }
 }
 
-/// Processor time of this process so far, of all its threads.
+/// CPU time of this process so far, of all its threads.
 fn processor_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     // The fields after the name, which may contain spaces.

@@ -94,11 +94,11 @@ impl Handle {
 }
 
 /// The state with which the permissions of a request were checked.
-pub struct Checked(Arc<ClusterState>);
+pub struct CheckedState(Arc<ClusterState>);
 
-impl Checked {
+impl CheckedState {
     pub fn now(handle: &Handle) -> Self {
-        Checked(handle.cluster())
+        CheckedState(handle.cluster())
     }
 
     /// Refuses the result of a read if the permissions have changed since: it may contain newer

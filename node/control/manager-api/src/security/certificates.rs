@@ -13,7 +13,7 @@ use access::{AuthMode, Command, StoredCa};
 use base::error::{Code, Error};
 use base::types::{ClusterId, Role};
 use identity::api_key::SecretId;
-use identity::credentials::answer_pem;
+use identity::credentials::response_pem;
 use identity::request::Host;
 use identity::signed_token::{self, Claims};
 use identity::{
@@ -122,7 +122,7 @@ impl Issuer {
         let lifetime = Duration::from_millis(user_end_ms.saturating_sub(now_ms));
         let vault = &self.vault;
         let certificate = vault.certify(&authority, &request, &identity, lifetime, now_ms);
-        Ok(answer_pem(&certificate, &record.trust(cluster)))
+        Ok(response_pem(&certificate, &record.trust(cluster)))
     }
 
     /// TLS for this manager under the id of another cluster with the same CA. Workers accept

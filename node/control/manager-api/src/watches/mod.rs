@@ -14,7 +14,7 @@ mod registry;
 #[cfg(test)]
 mod tests;
 
-pub use registry::Due;
+pub use registry::PendingWork;
 pub(crate) use registry::Registry;
 
 use crate::Handle;
@@ -113,7 +113,7 @@ impl Subscription {
     }
 
     /// With `wants_progress`, the next revision wakes the subscriber, whatever it changes.
-    pub fn take(&self, wants_progress: bool) -> Due {
+    pub fn take(&self, wants_progress: bool) -> PendingWork {
         lock(&self.registry).take(self.id, wants_progress)
     }
 

@@ -48,7 +48,7 @@ struct Watch {
 }
 
 /// What a subscriber has to do, in this order.
-pub struct Due {
+pub struct PendingWork {
     /// Events to deliver, by watch.
     pub events: BTreeMap<i64, WatchBatch>,
     /// Covers the events and their encoded form.
@@ -110,7 +110,7 @@ impl Registry {
         }
     }
 
-    pub(super) fn take(&mut self, owner: u64, wants_progress: bool) -> Due {
+    pub(super) fn take(&mut self, owner: u64, wants_progress: bool) -> PendingWork {
         if wants_progress {
             self.want_progress.insert(owner);
         }
@@ -118,7 +118,7 @@ impl Registry {
         let subscriber = self.subscriber(owner);
         subscriber.queue_bytes = 0;
         let behind = subscriber.behind.keys();
-        Due {
+        PendingWork {
             behind: behind
                 .map(|id| (*id, subscriber.watches[id].next))
                 .collect(),

@@ -99,7 +99,7 @@ impl ClusterCommand {
 
     /// Parses a command that a person wrote, such as a step of a scenario. Unknown keys are errors.
     #[inline] // So only its callers compile it, and the product has none.
-    pub fn from_person(given: &serde_json::Value) -> Result<Self, String> {
+    pub fn from_user_input(given: &serde_json::Value) -> Result<Self, String> {
         // Through text: a parser and a writer for `Value` would be compiled only for this function.
         let describe_error = |error| json_text::without_position(&error);
         let command = Self::from_json(given.to_string().as_bytes()).map_err(describe_error)?;

@@ -29,7 +29,7 @@ fn remove(state: &mut TestState, id: u64) {
 
 fn valid_users(state: &TestState) -> Vec<String> {
     let keys = crate::ClusterState::load(&state.0).unwrap().access.api_keys;
-    let valid = keys.values().filter(|key| !key.has_ended(0));
+    let valid = keys.values().filter(|key| !key.is_expired_or_revoked(0));
     let mut users = Vec::from_iter(valid.map(|key| key.user.to_string()));
     users.sort();
     users

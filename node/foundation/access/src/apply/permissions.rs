@@ -101,7 +101,7 @@ impl Access {
         self.api_keys.values().any(|key| {
             Some(&*key.id) != without
                 && key.expires_ms.is_none()
-                && !key.has_ended(now_ms)
+                && !key.is_expired_or_revoked(now_ms)
                 && key.grants.check_includes(&Grants::all()).is_ok()
         })
     }
@@ -144,7 +144,7 @@ impl Access {
         }
         if self.api_keys.len() >= API_KEYS_MAX {
             let keys = self.api_keys.values();
-            let ended = keys.filter(|key| key.has_ended(at.time_ms));
+            let ended = keys.filter(|key| key.is_expired_or_revoked(at.time_ms));
             let Some(oldest) = ended.min_by_key(|key| key.created_ms) else {
                 let message =
                     format!("the cluster has {API_KEYS_MAX} API keys, the maximum: revoke some");
@@ -175,7 +175,7 @@ impl Access {
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
         let key = self.api_key(id)?;
-        if key.has_ended(at.time_ms) {
+        if key.is_expired_or_revoked(at.time_ms) {
             let message = format!("API key {id} has expired or was revoked: create another one");
             return refuse(Refusal::Conflict, message);
         }

@@ -3,9 +3,9 @@
 //! outlive their worker, because only a parent learns an exit code. A task whose first process
 //! calls [`finish_task`], as the shim of a container does, needs no keeper for that.
 //!
-//! A keeper is this program itself, started with [`KEEP`] in front of a task's command. It adopts
-//! all descendants of the task whose parents have ended (`PR_SET_CHILD_SUBREAPER`), even if they
-//! change their title, session or process group. When the task's first process has ended, the
+//! A keeper is this program itself, started with [`RUN_KEEPER`] in front of a task's command. It
+//! adopts all descendants of the task whose parents have ended (`PR_SET_CHILD_SUBREAPER`), even if
+//! they change their title, session or process group. When the task's first process has ended, the
 //! keeper kills all its children, and then exits in the same way as that process. The worker treats
 //! the keeper as the task's process: it finds the keeper by its marker and waits for it. Signals go
 //! to the process groups below the keeper. After a stop signal ([`announce_stop`]), the keeper
@@ -34,7 +34,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// First argument of a program that must act as a keeper.
-pub const KEEP: &str = "keep-task";
+pub const RUN_KEEPER: &str = "keep-task";
 /// Exit code of a keeper that could not start its task.
 const NOT_STARTED: u8 = 126;
 /// Exit code for a signal: this plus its number, as in shells.
@@ -56,13 +56,20 @@ pub(super) fn keeper_command(
     let exit_file = command.exit_file.as_deref().map(std::path::absolute);
     let exit_file = exit_file.and_then(Result::ok).unwrap_or_default();
     let (exit_file, cgroups) = (exit_file.to_string_lossy(), cgroups.join("\n"));
-    let keeper = ["/proc/self/exe", KEEP, &group, &own, &exit_file, &cgroups];
+    let keeper = [
+        "/proc/self/exe",
+        RUN_KEEPER,
+        &group,
+        &own,
+        &exit_file,
+        &cgroups,
+    ];
     keeper.map(str::to_owned).into_iter().chain(argv).collect()
 }
 
-/// Runs a task as its keeper until it ends. `arguments` are those after [`KEEP`]. Returns the exit
-/// code for this program. If the task was killed by a signal, this program kills itself with the
-/// same signal and does not return.
+/// Runs a task as its keeper until it ends. `arguments` are those after [`RUN_KEEPER`]. Returns the
+/// exit code for this program. If the task was killed by a signal, this program kills itself with
+/// the same signal and does not return.
 pub fn keep(arguments: &[String]) -> u8 {
     match try_keep(arguments) {
         Ok(status) => ends_like(status),
@@ -223,7 +230,7 @@ pub(super) fn groups_below(pid: u32) -> io::Result<Option<Vec<u32>>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         argv => argv?,
     };
-    if argv.split(|byte| *byte == 0).nth(1) != Some(KEEP.as_bytes()) {
+    if argv.split(|byte| *byte == 0).nth(1) != Some(RUN_KEEPER.as_bytes()) {
         return Ok(None);
     }
     let mut groups: Vec<u32> = children(pid)?

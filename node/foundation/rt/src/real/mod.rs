@@ -27,7 +27,7 @@ use crate::net::{BoxFuture, IpFilter, Listener, NetDriver, Stream};
 use crate::process::{ContainerRuntime, HostInfo, HostUsage, ResourceUsage, ThreadUsage, Usage};
 use crate::real::dial::{Resolver, connect_any};
 pub use crate::real::fence::TaskFence;
-pub use crate::real::keeper::{KEEP, finish_task, keep};
+pub use crate::real::keeper::{RUN_KEEPER, finish_task, keep};
 use crate::real::processes::OsProcesses;
 pub use crate::real::unix::unix_net;
 use crate::real::watchdog::boot_time;
@@ -56,8 +56,8 @@ pub fn env(name: &str) -> io::Result<Env> {
     env_of(name, false)
 }
 
-/// The same for a program that calls [`keep`] if its first argument is [`KEEP`]. This keeps the
-/// processes of a task together even on hosts without cgroups.
+/// The same for a program that calls [`keep`] if its first argument is [`RUN_KEEPER`]. This keeps
+/// the processes of a task together even on hosts without cgroups.
 pub fn env_with_keeper(name: &str) -> io::Result<Env> {
     env_of(name, true)
 }

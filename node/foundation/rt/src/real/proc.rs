@@ -46,7 +46,7 @@ pub(super) struct Stat {
     pub(super) group: u32,
     /// Start time, clock ticks since boot.
     pub(super) started: u64,
-    /// Processor time of the process and of the children that it has awaited.
+    /// CPU time of the process and of the children that it has awaited.
     cpu_ticks: u64,
     /// Whether it has memory but no environment yet: it is executing a new program.
     is_executing: bool,

@@ -21,7 +21,7 @@
 use crate::clock::Instant;
 use crate::net::BoxFuture;
 use crate::processes::{
-    Command, ExitInfo, Freezing, Frozen, KillWith, Limits, MarkedProcess, ProcessId,
+    Command, ExitInfo, Freezing, Frozen, KillTrigger, Limits, MarkedProcess, ProcessId,
     ProcessesDriver, Signal, Usage,
 };
 use crate::real::cgroup::{Cgroup, Groups};
@@ -48,11 +48,12 @@ use tokio::io::unix::AsyncFd;
 
 /// Pause between two checks of a process that cannot be watched (too many open files, an old
 /// kernel).
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// First and longest pause between two checks whether killed processes have ended.
-const GONE_LOOK: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(1_000));
+const EXIT_POLL_BACKOFF: (Duration, Duration) =
+    (Duration::from_millis(1), Duration::from_millis(1_000));
 /// Pause between two checks whether processes have ended within their grace period.
-const GRACE_LOOK: Duration = Duration::from_millis(20);
+const GRACE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The script that a process with a marker runs before it becomes the task's program: restores this
 /// program's original limit of open files, and enters the cgroups that are listed before
 /// `--`.
@@ -229,14 +230,14 @@ impl Inner {
             let why = "the command is empty";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         };
-        if !command.mark.is_empty() || command.kill_with != KillWith::None {
+        if !command.mark.is_empty() || command.kill_with != KillTrigger::None {
             // The process begins as a shell, which could report a missing program only through its
             // exit code.
             find_program(program, command)?;
         }
         let page = match command.kill_with {
-            KillWith::Lease { .. } => Some(self.page()?),
-            KillWith::None | KillWith::Program => None,
+            KillTrigger::Lease { .. } => Some(self.page()?),
+            KillTrigger::None | KillTrigger::Program => None,
         };
         let cgroup = self.create_cgroup(command);
         let started = self.start_in(command, page.as_deref(), cgroup.as_ref());
@@ -253,7 +254,7 @@ impl Inner {
         page: Option<&LeasePage>,
         cgroup: Option<&Cgroup>,
     ) -> io::Result<ProcessId> {
-        if command.kill_with == KillWith::None {
+        if command.kill_with == KillTrigger::None {
             let process = self.spawn(command, 0, page, cgroup)?;
             self.resources()
                 .cgroups
@@ -291,7 +292,7 @@ impl Inner {
         cgroup: Option<&Cgroup>,
     ) -> io::Result<ProcessId> {
         let mut argv = command.argv.clone();
-        let outlives = command.exit_file.is_some() && command.kill_with == KillWith::None;
+        let outlives = command.exit_file.is_some() && command.kill_with == KillTrigger::None;
         let needs_keeper = !command.mark.is_empty() && (cgroup.is_none() || outlives);
         let has_keeper = self.has_keeper && needs_keeper;
         if !has_keeper && (!command.mark.is_empty() || page.is_some()) {
@@ -413,7 +414,7 @@ impl Inner {
         self.watch(process).await;
         if let Some(cgroup) = &cgroup {
             while self.is_in_grace_period(process, cgroup) {
-                tokio::time::sleep(GRACE_LOOK).await;
+                tokio::time::sleep(GRACE_POLL_INTERVAL).await;
             }
             kill_all(cgroup).await;
         }
@@ -421,7 +422,7 @@ impl Inner {
         let mut ended = loop {
             match self.reap(process) {
                 Ok(ended) => break ended,
-                Err(_) => tokio::time::sleep(LOOK).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         };
         let guard = {
@@ -473,7 +474,7 @@ impl Inner {
                 Ok(Some(stat)) if stat.is_dead() => return,
                 Ok(Some(_)) => {}
                 Err(_) => {
-                    tokio::time::sleep(LOOK).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                     continue;
                 }
             }
@@ -491,7 +492,7 @@ impl Inner {
                 Err(error) => Err(error),
             };
             if watched.is_err() {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
@@ -559,7 +560,7 @@ impl Inner {
 
 /// Kills all processes in cgroups, until none is alive.
 async fn kill_all(cgroup: &Cgroup) {
-    let (mut pause, longest) = GONE_LOOK;
+    let (mut pause, longest) = EXIT_POLL_BACKOFF;
     // A process that cannot be read counts as alive.
     let is_alive = |pid: &u32| !proc::has_ended(*pid);
     while cgroup.pids().iter().any(is_alive) {

@@ -30,7 +30,7 @@
 )]
 
 use crate::clock::Instant;
-use crate::processes::{Command, KillWith};
+use crate::processes::{Command, KillTrigger};
 use crate::real::processes::signal_group;
 use rustix::fs::MemfdFlags;
 use std::fs::{self, File};
@@ -136,8 +136,8 @@ pub(super) fn boot_time() -> Duration {
 /// [`LEFT`] for the lease of `command`. A shell variable could change the task's environment.
 fn left_function(command: &Command) -> String {
     let early_ms = match command.kill_with {
-        KillWith::Lease { early_ms } => early_ms,
-        KillWith::None | KillWith::Program => 0,
+        KillTrigger::Lease { early_ms } => early_ms,
+        KillTrigger::None | KillTrigger::Program => 0,
     };
     LEFT.replace("early", &early_ms.div_ceil(10).to_string())
 }

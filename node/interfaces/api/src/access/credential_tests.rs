@@ -68,7 +68,8 @@ pub(crate) async fn present(
         return bearer(answer["token"].as_str().unwrap());
     }
     assert_matches_schema("CertificateIssued", &answer);
-    let credentials = Credentials::from_answer(own_key(), answer["certificate"].as_str().unwrap());
+    let credentials =
+        Credentials::from_response(own_key(), answer["certificate"].as_str().unwrap());
     let credentials = credentials.unwrap();
     assert_eq!(
         answer["expires_ms"],

@@ -61,7 +61,7 @@ use http::Method;
 use identity::permissions::{self, Kind, Object, Permission, prefix_of_keys};
 use identity::{Grants, MissingPermission, Needed};
 use kv::Access;
-pub(crate) use manager_api::Checked;
+pub(crate) use manager_api::CheckedState;
 use manager_api::Handle;
 use serde::Deserialize;
 use service::Spec;

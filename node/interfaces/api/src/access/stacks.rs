@@ -73,7 +73,7 @@ impl Visibility {
 
     /// Whether the caller may learn that no object has this name.
     pub(crate) fn includes_missing(&self, kind: Kind, name: &str) -> bool {
-        self.grants.could_name(Role::Read, kind, name)
+        self.grants.permits_new_name(Role::Read, kind, name)
     }
 }
 
@@ -309,7 +309,7 @@ impl<'a> StackAccess<'a> {
         for mount in spec.volumes.iter().filter(|mount| mount.per_replica) {
             let slots = format!("{}-0", mount.volume)..format!("{}-:", mount.volume);
             for (name, _) in self.fleet.view.volumes.range(slots) {
-                if mount.can_mean(name) {
+                if mount.can_resolve_to(name) {
                     self.check_name(Role::Operate, Kind::Volume, name)?;
                 }
             }
@@ -321,7 +321,7 @@ impl<'a> StackAccess<'a> {
     fn check_new(&self, role: Role, kind: Kind, new: &NewObject) -> Result<(), Error> {
         let claimed = self.check_claim(role, kind, new.stack.as_deref(), &new.name);
         claimed.map_err(|error| {
-            if new.stack.is_none() && self.caller.grants.could_name(role, kind, &new.name) {
+            if new.stack.is_none() && self.caller.grants.permits_new_name(role, kind, &new.name) {
                 return error.hint("create it in your stack, with `apply` or --stack");
             }
             error
@@ -360,7 +360,9 @@ impl<'a> StackAccess<'a> {
     /// could have created it.
     fn check_existing(&self, role: Role, kind: Kind, name: &str) -> Result<(), Error> {
         let is_limited = self.check_role(role, kind, None, "").is_err();
-        if is_limited && !self.exists(kind, name) && self.caller.grants.could_name(role, kind, name)
+        if is_limited
+            && !self.exists(kind, name)
+            && self.caller.grants.permits_new_name(role, kind, name)
         {
             let message = format!("there is no {kind} `{}`", name.escape_debug());
             return Err(Error::new(Code::NotFound, message));

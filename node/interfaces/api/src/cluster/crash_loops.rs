@@ -5,7 +5,7 @@
 
 use crate::Api;
 use api_types::conditions::{ConditionKind as Kind, HealthCondition};
-use api_types::crash_loop::{CRASHES, CrashLoop, INTERVAL_MS_MAX};
+use api_types::crash_loop::{CRASH_LOOP_THRESHOLD, CrashLoop, INTERVAL_MS_MAX};
 use api_types::services::ServiceInfo;
 use base::records::Event;
 use base::types::TaskId;
@@ -161,7 +161,7 @@ fn recent<'a>(
     kinds: &[&str],
     now_ms: u64,
 ) -> impl Iterator<Item = &'a Event> {
-    let since_ms = now_ms.saturating_sub(CRASHES as u64 * INTERVAL_MS_MAX);
+    let since_ms = now_ms.saturating_sub(CRASH_LOOP_THRESHOLD as u64 * INTERVAL_MS_MAX);
     let events = cluster.events.values();
     events.filter(move |event| event.time_ms >= since_ms && kinds.contains(&event.kind.as_str()))
 }

@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Most conditions of one kind in a response.
 const CONDITIONS_MAX: usize = 100;
 /// Longest accepted response, bytes.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) async fn health(call: ApiRequest) -> Result<ManagersHealthAnswer, Error> {
     Ok(of_cluster(&call.api).await)
@@ -101,5 +101,7 @@ async fn request_health(api: &Api, address: &str) -> Result<bytes::Bytes, String
     let request = request::build(address, Call::<ShowHealth>::new().into_parts(), None);
     let request = request.map_err(|error| error.message)?;
     // An unhealthy manager sends its reasons with the status 503.
-    Ok(exchange(connection, request, ANSWER_BYTES_MAX).await?.body)
+    Ok(exchange(connection, request, RESPONSE_BYTES_MAX)
+        .await?
+        .body)
 }

@@ -193,7 +193,7 @@ pub(crate) async fn txn(call: ApiRequest, request: TxnRequest) -> Result<TxnAnsw
     let txn = txn_command(&request, &call.api.options.limits)?;
     if txn.only_reads() {
         let (handle, consistency) = (&call.api.handle, base::types::Consistency::Linearizable);
-        let checked = crate::access::Checked::now(handle);
+        let checked = crate::access::CheckedState::now(handle);
         let reading = handle.read_txn_within(&call.memory, &txn, consistency, call.timeout());
         let (done, fresh) = reading.await?;
         // The result may be newer than a revocation, and the router only checks read routes.

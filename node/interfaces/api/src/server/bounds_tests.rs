@@ -313,7 +313,7 @@ async fn chunked_bodies_are_read_with_a_very_high_limit() {
     world.stop().await;
 }
 
-/// Processor time of this thread, which runs the API server too.
+/// CPU time of this thread, which runs the API server too.
 fn thread_cpu_time() -> Duration {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::try_from(now).unwrap()

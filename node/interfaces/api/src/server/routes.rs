@@ -2,7 +2,7 @@
 
 use crate::Api;
 use crate::access::audit::Attempt;
-use crate::access::{self, Checked, Scope, audit};
+use crate::access::{self, CheckedState, Scope, audit};
 use crate::keys::watch::last_event;
 use crate::server::reply::error_response;
 use crate::server::request::{ApiRequest, discard_body};
@@ -137,7 +137,9 @@ async fn handle_request(
     count_outcome(&api, route, served.as_ref().err());
     let mut response = served.unwrap_or_else(|error| error_response(&api, error));
     // Its owner may have too many connections.
-    if response.status() == StatusCode::TOO_MANY_REQUESTS && connected.connection.is_stranger() {
+    if response.status() == StatusCode::TOO_MANY_REQUESTS
+        && connected.connection.is_unauthenticated()
+    {
         close_after(&mut response);
     }
     add_node_header(&api, &mut response);
@@ -190,7 +192,7 @@ async fn serve(call: ApiRequest, uri: &Uri) -> Result<Response, Error> {
         access::check_again(&call)?;
     }
     let api = Arc::clone(&call.api);
-    let checked = Checked::now(&api.handle);
+    let checked = CheckedState::now(&api.handle);
     let attempt = Attempt::begin(&call, uri).await;
     let mut served = handlers::handle(route.id, call).await;
     if let Some(attempt) = attempt {

@@ -23,7 +23,7 @@ use kafka::broker::SiteFeed;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use stream::cut::Cut;
-use telemetry::CopyLag;
+use telemetry::ReplicationLag;
 use topics::PARTITIONS_MAX;
 
 const RECORDS_BYTES_MAX: u64 = 4 << 20;
@@ -46,10 +46,10 @@ pub(crate) fn info(site: &Site, time_ms: u64) -> Option<SiteTopicsInfo> {
 }
 
 /// The lag of each topic, for the metrics. Only a standby has copies.
-pub(crate) fn lags(site: Option<&Site>, now_ms: u64) -> BTreeMap<String, CopyLag> {
+pub(crate) fn lags(site: Option<&Site>, now_ms: u64) -> BTreeMap<String, ReplicationLag> {
     let copies = site.iter().flat_map(|site| &site.topics.copies.topics);
     let lags = copies.map(|(name, copy)| {
-        let lag = CopyLag {
+        let lag = ReplicationLag {
             records: copy.lag_records,
             bytes: copy.lag_bytes,
             age_ms: copy.synced_ms.map(|ms| now_ms.saturating_sub(ms)),

@@ -33,7 +33,7 @@ use api_types::streams::{
 use base::error::{Code, Error};
 use futures::future::join_all;
 use kafka::Broker;
-use kafka::broker::{self, At, Position, Replicas, Shape};
+use kafka::broker::{self, OffsetSpec, Position, Replicas, TopicLayout};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use stream::ErrorCode;
@@ -49,7 +49,7 @@ const ASKED_MAX: usize = 16;
 pub(crate) async fn create(call: ApiRequest, body: TopicRequest) -> Result<TopicInfo, Error> {
     let broker = broker(&call)?;
     let size = |count: Option<u32>| count.map(|count| count as usize);
-    let shape = Shape {
+    let shape = TopicLayout {
         partitions: size(body.partitions),
         replicas: size(body.replicas),
     };
@@ -209,7 +209,7 @@ async fn show_here(
     let found_offset = match time_ms {
         None => None,
         Some(time_ms) => {
-            let at = At::Time(i64::try_from(time_ms).unwrap_or(i64::MAX));
+            let at = OffsetSpec::Time(i64::try_from(time_ms).unwrap_or(i64::MAX));
             let found = broker.find(place, at).await?;
             Some(found.map_or(position.end, |found| found.offset))
         }
@@ -416,7 +416,7 @@ fn partition_info(
 
 fn settings(broker: &dyn Broker, topic: &str) -> Result<Vec<SettingInfo>, Error> {
     let settings = broker.settings(topic).map_err(refused)?.into_iter();
-    let settings = settings.filter(|setting| setting.is_obeyed || !setting.is_default);
+    let settings = settings.filter(|setting| setting.has_effect || !setting.is_default);
     let settings = settings.map(|setting| SettingInfo {
         name: setting.name.to_owned(),
         value: setting.value,

@@ -13,7 +13,7 @@ use base::error::{Code, Error};
 use base::json_text::ITEM_BYTES;
 use bytes::Bytes;
 use kafka::Broker;
-use kafka::broker::{At, Fetched, Position, TopicInfo, wait_for_leader};
+use kafka::broker::{Fetched, OffsetSpec, Position, TopicInfo, wait_for_leader};
 use std::time::Duration;
 use stream::ErrorCode;
 use stream::isolation::{Aborted, Isolation::ReadCommitted};
@@ -29,7 +29,7 @@ const RECORDS_MAX: u64 = 1_000;
 /// longer.
 const READ_BYTES_MAX: usize = 1 << 20;
 /// Bytes of decompressed records after which no further batch is opened.
-const OPENED_BYTES_MAX: usize = 4 << 20;
+const DECOMPRESSED_BYTES_MAX: usize = 4 << 20;
 /// Longest time that a reader may wait for new records, milliseconds.
 const WAIT_MS_MAX: u64 = 60_000;
 
@@ -149,9 +149,9 @@ pub(crate) async fn read(call: ApiRequest) -> Result<RecordsAnswer, Error> {
     let limit = call.get(&RECORDS_LIMIT).map_or(RECORDS_MAX, |n| n.get());
     let limit = usize::try_from(limit.min(RECORDS_MAX)).unwrap_or(usize::MAX);
     let (mut records, mut next_offset) = (Vec::new(), offset);
-    let (mut bytes, mut opened_bytes) = (0, 0);
+    let (mut bytes, mut decompressed_bytes) = (0, 0);
     let is_unwanted = |at, time_ms| at < offset || since_ms.is_some_and(|since| time_ms < since);
-    'batches: while opened_bytes < OPENED_BYTES_MAX && !batches.is_empty() {
+    'batches: while decompressed_bytes < DECOMPRESSED_BYTES_MAX && !batches.is_empty() {
         let header = Header::parse(&batches).map_err(|_| failed(ErrorCode::CorruptMessage))?;
         let batch = batches.split_to(header.bytes.min(batches.len()));
         if header.is_control() || is_aborted(&header, &aborted) {
@@ -164,7 +164,7 @@ pub(crate) async fn read(call: ApiRequest) -> Result<RecordsAnswer, Error> {
             Err(_) if !records.is_empty() => break,
             Err(error) => return Err(unreadable(&place, &header, &error.to_string())),
         };
-        opened_bytes += opened.opened_bytes();
+        decompressed_bytes += opened.decompressed_bytes();
         loop {
             let next = opened.skip_records(is_unwanted);
             if let Some(next) = next.filter(|_| records.len() >= limit || bytes >= READ_BYTES_MAX) {
@@ -228,7 +228,7 @@ async fn first_offset(
         }
         (None, Some(time_ms)) => {
             let time_ms = i64::try_from(time_ms).unwrap_or(i64::MAX);
-            let found = broker.find(place, At::Time(time_ms)).await;
+            let found = broker.find(place, OffsetSpec::Time(time_ms)).await;
             let found = found.map_err(failed)?;
             return Ok((
                 found.map_or(position.end, |found| found.offset),

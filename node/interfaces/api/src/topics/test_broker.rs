@@ -251,8 +251,8 @@ impl Broker for FakeBroker {
         })
     }
 
-    fn find<'a>(&'a self, place: &'a TopicPartition, at: At) -> Pending<'a, Option<Found>> {
-        let At::Time(time_ms) = at else {
+    fn find<'a>(&'a self, place: &'a TopicPartition, at: OffsetSpec) -> Pending<'a, Option<Found>> {
+        let OffsetSpec::Time(time_ms) = at else {
             unreachable!("the API uses positions instead")
         };
         let found = self.with(place, |batches| {
@@ -388,7 +388,7 @@ impl Broker for FakeBroker {
         &'a self,
         _: &'a str,
         name: &'a str,
-        shape: Shape,
+        shape: TopicLayout,
         settings: BTreeMap<String, String>,
         _: bool,
     ) -> Pending<'a, TopicInfo, Refusal> {

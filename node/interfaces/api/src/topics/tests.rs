@@ -8,7 +8,7 @@ use crate::test_server::TestServer;
 use access::AuthMode;
 use bytes::Bytes;
 use kafka::Broker;
-use kafka::broker::Shape;
+use kafka::broker::TopicLayout;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use stream::offsets::{Commit, Committed};
 /// Creates the objects that the documentation names: topic `orders`, consumer group `readers`, and
 /// a group `new`, which the sample requests delete.
 pub(crate) async fn create_sample_streams(world: &TestServer) {
-    let shape = Shape {
+    let shape = TopicLayout {
         partitions: Some(3),
         replicas: None,
     };

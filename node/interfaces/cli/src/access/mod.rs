@@ -133,7 +133,7 @@ async fn certificate(
     };
     let call = Call::<IssueCertificate>::new().body(&wanted);
     let (issued, json) = remote.call(call).await?;
-    let credentials = Credentials::from_answer(key, &issued.certificate)
+    let credentials = Credentials::from_response(key, &issued.certificate)
         .map_err(|error| Error::local(format!("cannot use the response: {error}"), ""))?;
     let absolute = std::path::absolute(&path).map_or(path, |path| path.display().to_string());
     let text = format!(

@@ -297,7 +297,7 @@ fn add_services(
         blueprint.services.push(service);
     }
     blueprint.set_dependencies(graph);
-    blueprint.leave_out_jobs(&jobs);
+    blueprint.remove_jobs(&jobs);
     let what = format!(
         "These have no health check, so they are assumed to serve once they run, or with a volume {} s later (see --start-time)",
         blueprint::RECOVERY_MS / 1_000

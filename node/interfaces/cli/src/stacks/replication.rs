@@ -122,7 +122,7 @@ pub(super) async fn plan(
 }
 
 fn conversion(mount: &Mount, volume: VolumeInfo) -> Option<Conversion> {
-    if !mount.can_mean(&volume.name) || volume.replication.is_some() == mount.replicated {
+    if !mount.can_resolve_to(&volume.name) || volume.replication.is_some() == mount.replicated {
         return None;
     }
     Some(Conversion {

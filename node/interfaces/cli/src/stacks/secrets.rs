@@ -13,7 +13,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::remote::Remote;
 use compose::project::Stack;
-use service::{Spec, UPLOAD_MARK};
+use service::{Spec, UPLOADED_SECRET_INFIX};
 
 /// Replaces the provisional names in `specs`. Returns the secrets that must be created.
 pub(crate) async fn resolve(
@@ -51,7 +51,7 @@ pub(crate) async fn resolve(
         if uses.is_empty() {
             continue;
         }
-        let prefix = format!("{}{UPLOAD_MARK}{}.", stack.name, upload.label);
+        let prefix = format!("{}{UPLOADED_SECRET_INFIX}{}.", stack.name, upload.label);
         let value = SecretValue {
             value: STANDARD.encode(&upload.value),
         };
@@ -108,7 +108,8 @@ pub(crate) async fn remove_unused(stack: &str, remote: &Remote) -> Result<Vec<St
 }
 
 async fn list(stack: &str, remote: &Remote) -> Result<Vec<SecretInfo>, Error> {
-    let call = Call::<ListSecrets>::new().with(&NAME_PREFIX, format!("{stack}{UPLOAD_MARK}"));
+    let call =
+        Call::<ListSecrets>::new().with(&NAME_PREFIX, format!("{stack}{UPLOADED_SECRET_INFIX}"));
     let mut secrets = remote.list(call).await?.0.secrets;
     secrets.retain(|secret| number(&secret.name).is_some());
     Ok(secrets)

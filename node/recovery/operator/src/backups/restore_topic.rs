@@ -1,6 +1,6 @@
 //! `backup restore-topic`: brings one topic or partition back into the running cluster.
 
-use super::topics::find_damage;
+use super::topics::find_corruption;
 use super::{Repository, cut, fetch};
 use crate::{Progress, local};
 use api_types::Call;
@@ -264,7 +264,7 @@ impl RestoreTopic<'_> {
                 "restore to another topic with --into NAME, or delete its records with --replace";
             return Err(error.hint(hint).into());
         }
-        if is_in_use && let Some(damage) = find_damage(&source.topics).await?.pop() {
+        if is_in_use && let Some(damage) = find_corruption(&source.topics).await?.pop() {
             return Err(Error::local(
                 damage,
                 "nothing was changed; choose another backup with --backup",

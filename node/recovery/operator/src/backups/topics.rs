@@ -432,8 +432,8 @@ pub(crate) async fn verify(storage: &Storage, manifest: &Manifest) -> Result<Vec
     // A restore that ends earlier needs the partitions that the archive has replaced.
     own.partitions
         .retain(|stored| !topics.partitions.contains(stored));
-    damaged.extend(find_damage(&own).await?);
-    damaged.extend(find_damage(&topics).await?);
+    damaged.extend(find_corruption(&own).await?);
+    damaged.extend(find_corruption(&topics).await?);
     let all = manifests_of(storage, manifest.cluster)
         .await
         .map_err(local)?;
@@ -445,7 +445,7 @@ pub(crate) async fn verify(storage: &Storage, manifest: &Manifest) -> Result<Vec
 }
 
 /// Downloads all partitions. Returns an error for each damaged one.
-pub(super) async fn find_damage(topics: &StoredTopics) -> Result<Vec<String>, Error> {
+pub(super) async fn find_corruption(topics: &StoredTopics) -> Result<Vec<String>, Error> {
     let mut damaged = Vec::new();
     for partition in &topics.partitions {
         let mut reader = topics.reader(partition);

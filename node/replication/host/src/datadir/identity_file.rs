@@ -221,14 +221,14 @@ struct FormatField {
 pub struct IdentityError {
     pub why: String,
     /// Disk space, memory or file descriptors ran out.
-    pub is_shortage: bool,
+    pub is_resource_exhausted: bool,
 }
 
 impl IdentityError {
     pub fn io(action: &str, dirs: &Dirs, error: &std::io::Error) -> Self {
         IdentityError {
             why: format!("{action} {}: {error}", dirs.identity.display()),
-            is_shortage: base::disk_error::is_shortage(error),
+            is_resource_exhausted: base::disk_error::is_resource_exhausted(error),
         }
     }
 }
@@ -263,8 +263,11 @@ pub fn read_identity_file(dirs: &Dirs) -> Result<Option<IdentityFile>, IdentityE
         return Ok(Some(damaged(&"its checksum does not match")));
     }
     if let Ok(FormatField { format }) = serde_json::from_slice(&bytes) {
-        let is_shortage = false;
-        check_format(dirs, format).map_err(|why| IdentityError { why, is_shortage })?;
+        let is_resource_exhausted = false;
+        check_format(dirs, format).map_err(|why| IdentityError {
+            why,
+            is_resource_exhausted,
+        })?;
     }
     let file = serde_json::from_slice(&bytes).unwrap_or_else(|error| damaged(&error));
     Ok(Some(file))

@@ -40,13 +40,18 @@ pub fn record(store: &Path, level: u32) -> Result<(), store::Error> {
         })
     });
     let what = "record the feature level of";
-    recorded.map_err(|IdentityError { why, is_shortage }| {
-        if is_shortage {
-            store::Error::Shortage { what, why }
-        } else {
-            store::Error::Failed { what, why }
-        }
-    })
+    recorded.map_err(
+        |IdentityError {
+             why,
+             is_resource_exhausted,
+         }| {
+            if is_resource_exhausted {
+                store::Error::Shortage { what, why }
+            } else {
+                store::Error::Failed { what, why }
+            }
+        },
+    )
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use crate::failure_error;
 use crate::group::{Group, GroupResult, entries_to_apply};
 use crate::groups::{GroupCall, GroupPeer, GroupRole, GroupRoles, GroupStatus};
 use crate::limits::backlog::{Backlog, accepts_while_installing};
-use crate::limits::stall::{ANNOUNCEMENT, Pace, STALLED};
+use crate::limits::stall::{ApplyProgress, LEADER_ANNOUNCEMENT_TIME, STALLED};
 use crate::snapshots::files::SnapshotFiles;
 use crate::snapshots::send_queue::Turn;
 use crate::{Host, Requesters, Shared, TaskResult};
@@ -101,7 +101,7 @@ pub trait HostedGroup: Send {
 
     fn backlog(&self) -> Backlog;
 
-    fn pace(&self, now: Instant) -> Pace;
+    fn pace(&self, now: Instant) -> ApplyProgress;
 
     /// See [`Applier::install_job`].
     fn install_job(&self) -> Weak<()>;
@@ -315,7 +315,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
             GroupCall::ForceSoleVoter(after) => Input::ForceSoleVoter(after),
             GroupCall::Save => return self.save(),
             GroupCall::Corrupt(found) => {
-                self.group.on_damage(host, &found);
+                self.group.on_corruption(host, &found);
                 return self.check_failure(host);
             }
             GroupCall::Status(reply) => return drop(reply.send(Ok(self.status(host.now())))),
@@ -387,12 +387,13 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         self.step(host, Input::Expire { abandoned });
         // A save can wait long behind those of other groups. Alone, it delays no client.
         let has_entries = self.group.replica.applied().0 < self.group.replica.raft().commit();
-        let has_stalled = has_entries && self.group.applier.pace(host.now()) == Pace::Stalled;
+        let has_stalled =
+            has_entries && self.group.applier.pace(host.now()) == ApplyProgress::Stalled;
         if let Some(reason) = yield_reason.or(has_stalled.then_some(STALLED)) {
             self.step(host, Input::YieldLeadership { reason });
         }
         let is_short = host.is_short_for_groups();
-        self.group.replica.set_disk_short(is_short);
+        self.group.replica.set_disk_low(is_short);
         if M::SAVES_STATE {
             self.check_turn(host);
         }
@@ -583,7 +584,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> HostedGroup 
             GroupEvent::Check(yield_reason) => self.check(host, yield_reason),
             // The broker does not learn of a new leadership. It still serves an older one.
             GroupEvent::ControlStalled { since } => {
-                if self.role_since.plus(ANNOUNCEMENT) > since {
+                if self.role_since.plus(LEADER_ANNOUNCEMENT_TIME) > since {
                     self.step(host, Input::YieldLeadership { reason: STALLED });
                 }
             }
@@ -664,7 +665,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> HostedGroup 
         }
     }
 
-    fn pace(&self, now: Instant) -> Pace {
+    fn pace(&self, now: Instant) -> ApplyProgress {
         self.group.applier.pace(now)
     }
 

@@ -52,7 +52,7 @@ pub struct OpenedLog {
 
 /// Why the log is not open.
 #[derive(Clone, Debug)]
-pub enum NotOpened {
+pub enum OpenLogError {
     /// It can be tried again.
     Failed(String),
     /// The log must never be used again.
@@ -65,7 +65,7 @@ enum State {
     /// Requests that concern groups wait.
     Opening,
     Open(LogWriter),
-    Closed(NotOpened),
+    Closed(OpenLogError),
 }
 
 pub struct GroupsLog {
@@ -105,7 +105,7 @@ impl GroupsLog {
     }
 
     /// Whether the log has lost something, and is not moved aside yet.
-    pub fn is_giving_up(&self) -> bool {
+    pub fn needs_quarantine(&self) -> bool {
         self.lost.is_some()
     }
 
@@ -125,7 +125,7 @@ impl GroupsLog {
     }
 
     /// Why the log cannot be used.
-    pub fn fault(&self) -> Option<&NotOpened> {
+    pub fn fault(&self) -> Option<&OpenLogError> {
         match &self.state {
             State::Closed(fault) => Some(fault),
             _ => None,
@@ -135,8 +135,8 @@ impl GroupsLog {
     /// Why the log is closed for good.
     pub fn lost_reason(&self) -> Option<&str> {
         match self.fault()? {
-            NotOpened::Lost(reason) => Some(reason),
-            NotOpened::Failed(_) => None,
+            OpenLogError::Lost(reason) => Some(reason),
+            OpenLogError::Failed(_) => None,
         }
     }
 
@@ -186,13 +186,13 @@ impl Host {
     }
 
     /// The log of the other groups has failed. Unless it has lost something, it is opened again.
-    pub(crate) fn close_groups_log(&mut self, fault: NotOpened) {
+    pub(crate) fn close_groups_log(&mut self, fault: OpenLogError) {
         let pause = match &fault {
-            NotOpened::Failed(reason) => {
+            OpenLogError::Failed(reason) => {
                 tracing::error!(%reason, "this node's partition log has failed; retrying");
                 REOPEN_PAUSE
             }
-            NotOpened::Lost(reason) => {
+            OpenLogError::Lost(reason) => {
                 self.groups_log.lost = Some(reason.clone());
                 Duration::ZERO
             }
@@ -236,24 +236,24 @@ impl Host {
     /// The log was opened. Returns its groups; none if it cannot be used.
     pub fn on_groups_log_opened(
         &mut self,
-        opened: Result<OpenedLog, NotOpened>,
+        opened: Result<OpenedLog, OpenLogError>,
     ) -> Option<BTreeMap<GroupId, GroupLog>> {
         let OpenedLog { wal, groups } = match opened {
             Ok(opened) => opened,
-            Err(NotOpened::Failed(reason)) => {
+            Err(OpenLogError::Failed(reason)) => {
                 tracing::warn!(%reason, "cannot open this node's partition log; retrying");
                 // Requests get an error until then.
-                self.groups_log.state = State::Closed(NotOpened::Failed(reason));
+                self.groups_log.state = State::Closed(OpenLogError::Failed(reason));
                 self.start_opening(REOPEN_PAUSE, None);
                 return None;
             }
-            Err(NotOpened::Lost(reason)) => {
+            Err(OpenLogError::Lost(reason)) => {
                 // A storage process replaces its log by itself.
                 if self.writer.is_some() {
                     tracing::error!(%reason, "this manager has lost the log of its partitions: {REPLACE}");
                 }
                 self.groups_log.lost = None;
-                self.groups_log.state = State::Closed(NotOpened::Lost(reason));
+                self.groups_log.state = State::Closed(OpenLogError::Lost(reason));
                 return None;
             }
         };
@@ -266,7 +266,7 @@ impl Host {
     /// Waits until a log of groups that has lost entries is moved aside. The log looks intact, so
     /// the next start would vote with it.
     pub async fn record_lost_groups_log(&mut self, results: &mut mpsc::Receiver<TaskResult>) {
-        while self.groups_log.is_giving_up()
+        while self.groups_log.needs_quarantine()
             && let Some(result) = results.recv().await
         {
             if let TaskResult::GroupsLogOpened(opened) = result {
@@ -300,7 +300,7 @@ pub fn is_used(dirs: &Dirs) -> bool {
 }
 
 /// Moves aside a log that must not be used again. Then the next start finds that it is missing.
-fn give_up(place: &LogLocation, reason: String) -> NotOpened {
+fn give_up(place: &LogLocation, reason: String) -> OpenLogError {
     let dirs = &place.dirs;
     let moved = match dirs.groups_log.try_exists() {
         // An earlier attempt has failed after the rename.
@@ -312,24 +312,25 @@ fn give_up(place: &LogLocation, reason: String) -> NotOpened {
             .map_err(|error| error.to_string()),
     };
     match moved {
-        Ok(()) => NotOpened::Lost(reason),
-        Err(error) => NotOpened::Failed(format!("{reason}; moving it aside: {error}")),
+        Ok(()) => OpenLogError::Lost(reason),
+        Err(error) => OpenLogError::Failed(format!("{reason}; moving it aside: {error}")),
     }
 }
 
 /// Opens the log, or creates it. Blocks on the disk.
-fn open(place: &LogLocation) -> Result<OpenedLog, NotOpened> {
+fn open(place: &LogLocation) -> Result<OpenedLog, OpenLogError> {
     let LogLocation { dirs, options, me } = place;
     let path = &dirs.groups_log;
-    let failed = |error: std::io::Error| NotOpened::Failed(format!("{}: {error}", path.display()));
+    let failed =
+        |error: std::io::Error| OpenLogError::Failed(format!("{}: {error}", path.display()));
     let unusable = |error: wal::Error| match error {
         wal::Error::Corrupt(damaged) => {
-            NotOpened::Lost(format!("it is corrupt: {}", damaged.damage))
+            OpenLogError::Lost(format!("it is corrupt: {}", damaged.damage))
         }
-        error => NotOpened::Failed(error.to_string()),
+        error => OpenLogError::Failed(error.to_string()),
     };
     create_dir_durably(&dirs.groups).map_err(failed)?;
-    let file = read_identity_file(dirs).map_err(|error| NotOpened::Failed(error.into()))?;
+    let file = read_identity_file(dirs).map_err(|error| OpenLogError::Failed(error.into()))?;
     // Otherwise this member has promised nothing, and whatever is here is of a former one. That is
     // moved aside: it may have the only copy of records.
     let may_have_voted = file.is_some_and(|file| file.may_have_had_groups(me.incarnation));
@@ -345,7 +346,7 @@ fn open(place: &LogLocation) -> Result<OpenedLog, NotOpened> {
         .map(|genesis| genesis.incarnation);
     if found != Some(me.incarnation) {
         if may_have_voted {
-            return Err(NotOpened::Lost("it is missing".to_owned()));
+            return Err(OpenLogError::Lost("it is missing".to_owned()));
         }
         if found.is_some() || !recovered.groups.is_empty() {
             // Of a former member, or its creation was interrupted.
@@ -365,7 +366,7 @@ fn open(place: &LogLocation) -> Result<OpenedLog, NotOpened> {
         recovered.groups.clear();
     }
     sync_dir(&dirs.groups).map_err(failed)?;
-    record_groups_log(dirs, me).map_err(|error| NotOpened::Failed(error.into()))?;
+    record_groups_log(dirs, me).map_err(|error| OpenLogError::Failed(error.into()))?;
     Ok(OpenedLog {
         wal,
         groups: recovered.groups,
@@ -378,12 +379,12 @@ pub fn open_as(
     dirs: &Dirs,
     me: Identity,
     records: &[Record],
-) -> Result<BTreeMap<GroupId, GroupLog>, NotOpened> {
+) -> Result<BTreeMap<GroupId, GroupLog>, OpenLogError> {
     let (dirs, options) = (dirs.clone(), wal::Options::new(16 << 10));
     let mut opened = open(&LogLocation { dirs, options, me })?;
     if !records.is_empty() {
         let written = opened.wal.append_and_sync(records);
-        written.map_err(|error| NotOpened::Failed(error.to_string()))?;
+        written.map_err(|error| OpenLogError::Failed(error.to_string()))?;
     }
     Ok(opened.groups)
 }
@@ -422,11 +423,11 @@ mod tests {
         assert_eq!(groups.len(), 1);
         std::fs::write(&place.dirs.identity, "{").unwrap();
         let other = self::place(dir.path(), 6);
-        assert!(matches!(open(&other), Err(NotOpened::Lost(_))));
+        assert!(matches!(open(&other), Err(OpenLogError::Lost(_))));
         assert!(open(&place).is_ok_and(|opened| opened.groups == groups));
         std::fs::remove_dir_all(&place.dirs.groups).unwrap();
         assert!(is_used(&place.dirs));
-        assert!(matches!(open(&place), Err(NotOpened::Lost(_))));
+        assert!(matches!(open(&place), Err(OpenLogError::Lost(_))));
     }
 
     #[test]
@@ -436,8 +437,11 @@ mod tests {
         assert!(!is_used(&old.dirs));
         assert!(open(&old).is_ok() && is_used(&old.dirs));
         for _ in 0..2 {
-            assert!(matches!(give_up(&old, "x".to_owned()), NotOpened::Lost(_)));
-            assert!(matches!(open(&old), Err(NotOpened::Lost(_))));
+            assert!(matches!(
+                give_up(&old, "x".to_owned()),
+                OpenLogError::Lost(_)
+            ));
+            assert!(matches!(open(&old), Err(OpenLogError::Lost(_))));
         }
         for _ in 0..2 {
             assert!(open(&new).is_ok());

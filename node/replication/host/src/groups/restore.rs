@@ -11,14 +11,14 @@
 use crate::BOOTSTRAP_POSITION;
 use crate::datadir::create_dir_durably;
 use crate::recovered_log::{
-    build_log, continues_snapshot, is_whole, lacks_snapshot, last_index, term_at,
+    build_log, continues_snapshot, is_whole, last_index, missing_snapshot_reason, term_at,
 };
 use crate::snapshots::files::existing_snapshots;
 use base::sync::lock;
 use base::types::{ClusterId, GroupId, Index, NodeId, Term};
 use raft::eraftpb::ConfState;
 use replica::raft::Log;
-use replica::state_machine::{NotLoaded, Position, StateMachine};
+use replica::state_machine::{LoadError, Position, StateMachine};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -93,8 +93,8 @@ pub(crate) fn restore<M: StateMachine>(
     // A crash while a snapshot was installed leaves a damaged state, but also the snapshot.
     let (saved, unreadable) = match lock(machine).load_saved(first.is_ok()) {
         Ok(saved) => (saved, None),
-        Err(NotLoaded::Lost(reason)) => (None, Some(reason)),
-        Err(NotLoaded::Shortage(reason)) => return Err(reason.into()),
+        Err(LoadError::Lost(reason)) => (None, Some(reason)),
+        Err(LoadError::Shortage(reason)) => return Err(reason.into()),
     };
     let is_saved = saved.is_some();
     if let Some(((index, _), _)) = saved
@@ -219,7 +219,7 @@ fn first_position(log: &GroupLog, founders: &[NodeId]) -> Result<Position, Strin
     if log.snapshot.unwrap_or_default().index == Index(0) && log.entries.is_empty() {
         return Ok(((Index(0), Term(0)), ConfState::default()));
     }
-    Err(lacks_snapshot(log))
+    Err(missing_snapshot_reason(log))
 }
 
 /// The entry at which the saved state of a restored group must be. It is after the beginning of new

@@ -6,11 +6,11 @@
 use crate::datadir::{Dirs, remove_group_files};
 use crate::groups::heartbeats::NodeHeartbeats;
 use crate::groups::hosted::{GroupEvent, HostedGroup};
-use crate::groups::log::NotOpened;
+use crate::groups::log::OpenLogError;
 use crate::groups::restore::StoredGroup;
 use crate::groups::{GroupCall, GroupRequest, Opening, StartingGroup};
 use crate::limits::backlog::Backlogs;
-use crate::limits::stall::{Pace, STALLED};
+use crate::limits::stall::{ApplyProgress, STALLED};
 use crate::log_writer::{LogTrimmed, Persisted, REMOVAL, WriteResult};
 use crate::{BOOTSTRAP_POSITION, Host, TaskResult};
 use base::error::{Code, Error};
@@ -59,7 +59,7 @@ pub struct GroupSet {
     backlogs: Backlogs,
     /// The worst pace of an applier at the last check, if the shared budget was used up. Then no
     /// group accepts commands, so it counts for all of them.
-    shared_pace: Pace,
+    shared_pace: ApplyProgress,
     /// I/O thread of the state machines; opened with the first group.
     io_thread: Option<IoThread>,
 }
@@ -88,7 +88,7 @@ impl GroupSet {
 
     /// The log of the groups has failed: none of them may write, vote or acknowledge anything.
     /// Their owner opens them again when the log is open.
-    pub fn close_all(&mut self, host: &mut Host, fault: NotOpened) {
+    pub fn close_all(&mut self, host: &mut Host, fault: OpenLogError) {
         let error = log_error(&fault).with_unknown_outcome();
         self.deliver_all(host, || GroupEvent::Fail(error.clone()));
         for reply in std::mem::take(&mut self.removing).into_values().flatten() {
@@ -221,7 +221,7 @@ impl GroupSet {
                 NodeId(request.from),
                 vec![request],
                 false,
-                Pace::Normal,
+                ApplyProgress::Normal,
             );
         }
         Ok(())
@@ -255,7 +255,7 @@ impl GroupSet {
             let text = "this group cannot be removed";
             return drop(reply.send(Err(Error::new(Code::InvalidArgument, text))));
         }
-        if let Some(fault @ NotOpened::Failed(_)) = host.groups_log.fault() {
+        if let Some(fault @ OpenLogError::Failed(_)) = host.groups_log.fault() {
             return drop(reply.send(Err(log_error(fault))));
         }
         if let Some(mut removed) = self.running.remove(&group) {
@@ -349,7 +349,7 @@ impl GroupSet {
         from: NodeId,
         mut messages: Vec<Message>,
         read_only: bool,
-        control_pace: Pace,
+        control_pace: ApplyProgress,
     ) {
         if group == NODE_GROUP {
             return self.on_heartbeats(host, from, &messages);
@@ -428,12 +428,12 @@ impl GroupSet {
             }
             // After a failure, the log was closed.
             TaskResult::LogTrimmed(_, Err(reason)) if host.groups_log.writer().is_some() => {
-                host.groups_fault = Some(NotOpened::Failed(reason));
+                host.groups_fault = Some(OpenLogError::Failed(reason));
             }
             TaskResult::GroupsLogOpened(opened) => {
                 if let Some(found) = host.on_groups_log_opened(*opened) {
                     self.on_log_opened(host, found);
-                } else if let Some(NotOpened::Lost(_)) = host.groups_log.fault() {
+                } else if let Some(OpenLogError::Lost(_)) = host.groups_log.fault() {
                     self.answer_first_request(host);
                 }
             }
@@ -468,7 +468,7 @@ impl GroupSet {
             }
             // The writer tries again. Nobody else has to wait for that.
             WriteResult::DiskFull => {}
-            WriteResult::Failed(reason) => host.groups_fault = Some(NotOpened::Failed(reason)),
+            WriteResult::Failed(reason) => host.groups_fault = Some(OpenLogError::Failed(reason)),
         }
     }
 
@@ -520,13 +520,13 @@ impl GroupSet {
 
     /// Regular checks. `yield_reason` says why this node should lead no group.
     pub fn check(&mut self, host: &mut Host, yield_reason: Option<&'static str>) {
-        self.shared_pace = Pace::Normal;
+        self.shared_pace = ApplyProgress::Normal;
         if !self.backlogs.total().accepts_commands(&host.shared.knobs) {
             let now = host.now();
             let paces = self.running.values().map(|group| group.pace(now));
             self.shared_pace = paces.max().unwrap_or_default();
         }
-        let has_stalled = self.shared_pace == Pace::Stalled;
+        let has_stalled = self.shared_pace == ApplyProgress::Stalled;
         let yield_reason = yield_reason.or(has_stalled.then_some(STALLED));
         let check = || GroupEvent::Check(yield_reason);
         match yield_reason {
@@ -619,8 +619,8 @@ fn not_running(group: GroupId) -> Error {
 }
 
 /// The error of requests while the log of the groups cannot be used.
-fn log_error(fault: &NotOpened) -> Error {
-    let (NotOpened::Failed(reason) | NotOpened::Lost(reason)) = fault;
+fn log_error(fault: &OpenLogError) -> Error {
+    let (OpenLogError::Failed(reason) | OpenLogError::Lost(reason)) = fault;
     let text = format!("the log of this manager's partitions cannot be used: {reason}");
     Error::new(Code::Internal, text).hint("use another manager")
 }

@@ -19,7 +19,7 @@ use replica::DiskReport;
 use rt::{Event, Instant};
 use std::time::Duration;
 use store::snapshot::{self, SnapshotSpace};
-use store::{DiskSpace, Reclaimed, SpaceKeeper};
+use store::{DiskSpace, Reclaimed, SpaceReclaimer};
 
 /// Pause between two warnings about a slow disk.
 const SLOW_PAUSE: Duration = Duration::from_secs(60);
@@ -67,12 +67,12 @@ impl DiskUse {
     fn read(
         dirs: &Dirs,
         volumes: &Volumes,
-        keeper: &SpaceKeeper,
+        reclaimer: &SpaceReclaimer,
         groups: Option<DiskSpace>,
     ) -> Option<(Self, u64)> {
         // The free space is read last: a file that is removed in the meantime counts twice, not
         // never.
-        let store = keeper.space().ok()?;
+        let store = reclaimer.space().ok()?;
         let snapshots = snapshot::space(&dirs.snapshots).ok()?;
         let (free, size) = volumes.free_space(groups).ok()?;
         let disk_use = DiskUse {
@@ -126,7 +126,7 @@ pub struct DiskState {
     /// Time of the last warning about a slow disk.
     slow_warned_at: Option<Instant>,
     /// Watches the space of the store.
-    keeper: SpaceKeeper,
+    reclaimer: SpaceReclaimer,
     /// Deletions at the last check whose space was not freed yet, and for how many checks there
     /// were some.
     deletions: (u64, u32),
@@ -138,11 +138,11 @@ pub struct DiskState {
     /// No old snapshot is removed for its space before this.
     next_removal: Instant,
     /// Since when the reads of the applier lack memory or file descriptors.
-    reads_short_since: Option<Instant>,
+    reads_failing_since: Option<Instant>,
 }
 
 impl DiskState {
-    pub fn new(now: Instant, keeper: SpaceKeeper, volumes: Volumes) -> Self {
+    pub fn new(now: Instant, reclaimer: SpaceReclaimer, volumes: Volumes) -> Self {
         DiskState {
             read_only: false,
             volumes,
@@ -154,19 +154,19 @@ impl DiskState {
             groups_space: None,
             next_check: now,
             slow_warned_at: None,
-            keeper,
+            reclaimer,
             deletions: (0, 0),
             is_reclaiming: false,
             next_reclaim: now,
             reclaim_failed: false,
             next_removal: now,
-            reads_short_since: None,
+            reads_failing_since: None,
         }
     }
 
     /// Records whether the last batch of the applier could not read the store.
-    pub fn set_reads_short(&mut self, is_short: bool, now: Instant) {
-        self.reads_short_since = is_short.then(|| self.reads_short_since.unwrap_or(now));
+    pub fn set_reads_failing(&mut self, is_failing: bool, now: Instant) {
+        self.reads_failing_since = is_failing.then(|| self.reads_failing_since.unwrap_or(now));
     }
 
     /// Free space of the fullest volume at the last check, bytes.
@@ -189,7 +189,7 @@ impl DiskState {
 
     /// Whether to free the space of deletions now: at best when no more follow.
     fn is_reclaim_due(&mut self, now: Instant) -> bool {
-        let pending = self.keeper.pending();
+        let pending = self.reclaimer.pending();
         let (before, checks) = self.deletions;
         self.deletions = (pending, if pending == 0 { 0 } else { checks + 1 });
         let is_quiet = pending == before || checks >= RECLAIM_CHECKS_MAX;
@@ -217,10 +217,10 @@ impl Host {
             return;
         }
         let dirs = Dirs::new(&self.shared.config.data_dir);
-        let (volumes, keeper) = (self.disk.volumes.clone(), self.disk.keeper.clone());
+        let (volumes, reclaimer) = (self.disk.volumes.clone(), self.disk.reclaimer.clone());
         let groups = self.disk.groups_space;
         let found =
-            (self.files_thread).run(move || DiskUse::read(&dirs, &volumes, &keeper, groups));
+            (self.files_thread).run(move || DiskUse::read(&dirs, &volumes, &reclaimer, groups));
         let metrics = self.shared.metrics.clone();
         self.spawn(async move {
             let found = found.await.ok()?.map(|(disk_use, size)| {
@@ -295,7 +295,7 @@ impl Host {
             state_bytes: found.state,
             marked,
             log_bytes,
-            is_short: found.spare() < least,
+            is_failing: found.spare() < least,
         }
     }
 
@@ -317,12 +317,12 @@ impl Host {
     /// Starts to free the space of deleted records.
     fn reclaim_space(&mut self) {
         self.disk.is_reclaiming = true;
-        let keeper = self.disk.keeper.clone();
-        keeper.prepare_reclaim();
+        let reclaimer = self.disk.reclaimer.clone();
+        reclaimer.prepare_reclaim();
         // Not while a snapshot is written: there is space for only one of the two.
         let clock = self.shared.env.clock.clone();
         let job_clock = clock.clone();
-        let reclaimed = (self.snapshot_thread).run(move || (job_clock.now(), keeper.reclaim()));
+        let reclaimed = (self.snapshot_thread).run(move || (job_clock.now(), reclaimer.reclaim()));
         self.spawn(async move {
             let (started, reclaimed) = reclaimed.await.ok()?;
             Some(TaskResult::SpaceReclaimed {
@@ -413,7 +413,7 @@ impl Host {
             Some("its disk is nearly full")
         } else if running.is_some_and(|span| span >= timeout) {
             Some("its disk has stalled")
-        } else if (self.disk.reads_short_since).is_some_and(|at| now.since(at) >= timeout) {
+        } else if (self.disk.reads_failing_since).is_some_and(|at| now.since(at) >= timeout) {
             Some("it is out of memory or file descriptors")
         } else {
             None

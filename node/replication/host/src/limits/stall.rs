@@ -27,11 +27,11 @@ pub const SLOW: Duration = Duration::from_millis(2_500);
 /// Time for which a slow batch extends the limit of the following ones.
 const SLOW_MEMORY: Duration = Duration::from_secs(60);
 /// Time within which the control group usually applies the new leadership of a partition.
-pub const ANNOUNCEMENT: Duration = Duration::from_secs(5);
+pub const LEADER_ANNOUNCEMENT_TIME: Duration = Duration::from_secs(5);
 
 /// How an applier progresses, from good to bad.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Pace {
+pub enum ApplyProgress {
     #[default]
     Normal,
     /// The member must not take over leadership.
@@ -40,10 +40,10 @@ pub enum Pace {
     Stalled,
 }
 
-impl Pace {
+impl ApplyProgress {
     /// Whether Raft receives `message`. A leader whose target does not take over tries another one.
     pub fn accepts_message(self, message: &Message) -> bool {
-        self == Pace::Normal || message.get_msg_type() != MessageType::MsgTimeoutNow
+        self == ApplyProgress::Normal || message.get_msg_type() != MessageType::MsgTimeoutNow
     }
 }
 
@@ -79,17 +79,18 @@ impl StallTimer {
         self.since = None;
     }
 
-    pub(crate) fn pace(&self, now: Instant) -> Pace {
+    pub(crate) fn pace(&self, now: Instant) -> ApplyProgress {
         match self.since {
-            Some(since) if now.since(since) >= self.limit(since) => Pace::Stalled,
-            Some(since) if now.since(since) >= SLOW => Pace::Slow,
-            _ => Pace::Normal,
+            Some(since) if now.since(since) >= self.limit(since) => ApplyProgress::Stalled,
+            Some(since) if now.since(since) >= SLOW => ApplyProgress::Slow,
+            _ => ApplyProgress::Normal,
         }
     }
 
     /// The start of the current batch, if it has stalled.
     pub(crate) fn stalled_since(&self, now: Instant) -> Option<Instant> {
-        self.since.filter(|_| self.pace(now) == Pace::Stalled)
+        self.since
+            .filter(|_| self.pace(now) == ApplyProgress::Stalled)
     }
 
     /// The time after which a batch that started at `since` has stalled.
@@ -115,20 +116,27 @@ mod tests {
         timer.start(at(10));
         timer.start(at(12));
         let paces = [12, 13, 15].map(|now| timer.pace(at(now)));
-        assert_eq!(paces, [Pace::Normal, Pace::Slow, Pace::Stalled]);
+        assert_eq!(
+            paces,
+            [
+                ApplyProgress::Normal,
+                ApplyProgress::Slow,
+                ApplyProgress::Stalled
+            ]
+        );
         timer.complete(at(15));
-        assert_eq!(timer.pace(at(1_000)), Pace::Normal);
+        assert_eq!(timer.pace(at(1_000)), ApplyProgress::Normal);
     }
 
     #[test]
     fn a_store_that_is_always_slow_stalls_only_once() {
         let mut timer = StallTimer::default();
         for (start, end, pace) in [
-            (0, 8, Pace::Stalled),
-            (8, 11, Pace::Slow),
-            (11, 23, Pace::Slow),
-            (100, 1_000, Pace::Stalled), // The slow batches are too long ago.
-            (1_000, 1_060, Pace::Stalled),
+            (0, 8, ApplyProgress::Stalled),
+            (8, 11, ApplyProgress::Slow),
+            (11, 23, ApplyProgress::Slow),
+            (100, 1_000, ApplyProgress::Stalled), // The slow batches are too long ago.
+            (1_000, 1_060, ApplyProgress::Stalled),
         ] {
             timer.start(at(start));
             assert_eq!(timer.pace(at(end)), pace, "from {start} to {end}");

@@ -143,7 +143,7 @@ impl SnapshotFiles {
     /// Whether a read in the state of `generation` found damage in the current state: the replica
     /// could not compact its log, and would return wrong reads. False if the read was from an
     /// earlier generation, whose files are removed.
-    pub(crate) fn is_damage_of(&mut self, generation: u64) -> bool {
+    pub(crate) fn is_corruption_of(&mut self, generation: u64) -> bool {
         let is_current = self.replacements_started == self.replacements_completed
             && generation == self.generation();
         self.is_state_corrupt |= is_current;
@@ -151,10 +151,10 @@ impl SnapshotFiles {
     }
 
     /// The damage because of which a snapshot could not be taken, if the state is damaged.
-    pub(crate) fn state_damage(&mut self, error: &snapshot::Error) -> Option<String> {
+    pub(crate) fn state_corruption(&mut self, error: &snapshot::Error) -> Option<String> {
         match error {
             snapshot::Error::State(error) if error.is_corruption() => self
-                .is_damage_of(self.taken_from)
+                .is_corruption_of(self.taken_from)
                 .then(|| error.to_string()),
             _ => None,
         }
@@ -386,7 +386,7 @@ fn readable(
     };
     let counts = |meta: &Result<_, snapshot::Error>| match meta {
         Ok(_) => true,
-        Err(error) => error.is_shortage(),
+        Err(error) => error.is_resource_exhausted(),
     };
     metas.into_iter().filter(counts).collect()
 }

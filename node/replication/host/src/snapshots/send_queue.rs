@@ -283,7 +283,7 @@ impl Host {
     }
 
     /// Why a partition lacks a replica until the operator makes space on this node.
-    pub fn copy_problem(&self, now: Instant) -> Option<&str> {
+    pub fn replication_problem(&self, now: Instant) -> Option<&str> {
         self.send_queue.problem(now)
     }
 

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use store::snapshot;
 use tokio::sync::mpsc;
 use transport::wire::SnapshotRequest;
-use transport::{ReadPiece, SnapshotSource};
+use transport::{ReadChunk, SnapshotSource};
 
 /// The free disk space is checked again after so many bytes of a transfer.
 const SPACE_CHECK_BYTES: u64 = 4 << 20;
@@ -103,7 +103,7 @@ pub(crate) async fn open_source(
     let total = size.map_err(|closed| gone(closed.to_string()))?;
     doubt.check(&total).await;
     let total = total.map_err(|error| gone(error.to_string()))?;
-    let read: ReadPiece = Box::new(move |offset, length_max| {
+    let read: ReadChunk = Box::new(move |offset, length_max| {
         let path = path.clone();
         moved.set(clock.now(), false);
         let job = io_thread.run(move || snapshot::read_chunk(&path, offset, length_max));

@@ -50,13 +50,13 @@ pub(super) struct CatchUps {
     followers: BTreeMap<NodeId, CatchUp>,
     /// The last entry of each member that lacks some, and since when it has that one.
     lagging: BTreeMap<NodeId, (Index, Instant)>,
-    is_disk_short: bool,
+    is_disk_low: bool,
 }
 
 impl<M: StateMachine> Replica<M> {
     /// Reports whether the disk has too little space for a long log.
-    pub fn set_disk_short(&mut self, is_short: bool) {
-        self.catch_ups.is_disk_short = is_short;
+    pub fn set_disk_low(&mut self, is_low: bool) {
+        self.catch_ups.is_disk_low = is_low;
     }
 
     /// Records how far the followers are that were offered a snapshot. `members` is empty unless
@@ -107,7 +107,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn catch_up_indexes(&self, snapshot_bytes: u64, now: Instant) -> Vec<Index> {
         let log = self.core.log();
 
-        if self.catch_ups.is_disk_short || !may_hold_log(log.bytes(), snapshot_bytes, &self.knobs) {
+        if self.catch_ups.is_disk_low || !may_hold_log(log.bytes(), snapshot_bytes, &self.knobs) {
             return Vec::new();
         }
         let holds = |catch_up: &&CatchUp| {
@@ -130,7 +130,7 @@ impl<M: StateMachine> Replica<M> {
         let is_worth = is_large(copy_bytes, &self.knobs)
             && log.bytes() <= copy_bytes
             && shared_bytes <= shared_max.min(copy_bytes.saturating_mul(COPY_COST_FACTOR));
-        if self.catch_ups.is_disk_short || !is_worth {
+        if self.catch_ups.is_disk_low || !is_worth {
             return Vec::new();
         }
         let (base, voters) = (log.base().0, self.core.configuration().voters);
@@ -150,7 +150,7 @@ impl<M: StateMachine> Replica<M> {
     /// The last entries of the followers that respond and are not far behind.
     pub(super) fn follower_indexes(&self, snapshot_bytes: u64, now: Instant) -> Vec<Index> {
         let is_expensive = M::SAVES_STATE || is_large(snapshot_bytes, &self.knobs);
-        if self.catch_ups.is_disk_short || !is_expensive {
+        if self.catch_ups.is_disk_low || !is_expensive {
             return Vec::new();
         }
         let log = self.core.log();

@@ -101,7 +101,7 @@ pub enum Input<M: StateMachine> {
     /// Entries of this group keep old segments of the node's log alive, which has `log_bytes`.
     LogHeld { log_bytes: u64 },
     /// A snapshot was written, or not.
-    SnapshotTaken(Result<snapshot::Meta, NotTaken>),
+    SnapshotTaken(Result<snapshot::Meta, TakeSnapshotError>),
     /// The newest snapshot file was verified. Unknown if it could not be read now.
     SnapshotVerified {
         index: Index,
@@ -135,7 +135,7 @@ pub enum Input<M: StateMachine> {
 
 /// Why no snapshot was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotTaken {
+pub enum TakeSnapshotError {
     /// The disk has no space for another file.
     NoSpace,
     /// Another reason; a later attempt may succeed.

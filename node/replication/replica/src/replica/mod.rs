@@ -32,7 +32,9 @@ mod scripts;
 mod snapshot_tests;
 mod snapshots;
 
-pub use io::{DiskReport, Effect, Failure, Input, NotTaken, Notice, RequestId, Response, Write};
+pub use io::{
+    DiskReport, Effect, Failure, Input, Notice, RequestId, Response, TakeSnapshotError, Write,
+};
 pub use rejoin::RemovedBefore;
 pub use snapshots::turns::SnapshotDemand;
 
@@ -348,7 +350,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Whether another member has the state and could lead the group. Only a leader knows that for
     /// certain; a follower assumes it if there is another voter.
-    pub fn has_other_copy(&self, now: Instant) -> bool {
+    pub fn has_other_replica(&self, now: Instant) -> bool {
         let (last, voters) = (self.core.log().last().0, self.core.configuration().voters);
         let has_copy = |(id, progress): (NodeId, Progress)| {
             let has_state = self.peer_has_state(id, &progress);

@@ -5,7 +5,7 @@ mod files;
 mod quiet;
 mod slow_log;
 
-use super::{Effect, Input, NotTaken, Replica, Setup};
+use super::{Effect, Input, Replica, Setup, TakeSnapshotError};
 use crate::raft::Log;
 use crate::state_machine::{Applied, Committed, SnapshotTarget, StateMachine};
 use base::knobs::{Knobs, Profile};
@@ -222,7 +222,7 @@ impl<const SAVES: bool> Group<SAVES> {
             Effect::WriteSnapshot { view, .. } => {
                 self.snapshots += usize::from(id == 1);
                 Input::SnapshotTaken(if self.is_disk_full {
-                    Err(NotTaken::NoSpace)
+                    Err(TakeSnapshotError::NoSpace)
                 } else {
                     Ok(meta(view))
                 })
@@ -345,7 +345,7 @@ fn the_log_for_a_follower_that_replays_it_is_bounded() {
     assert!(is_kept_after(|group| group.pass(500)));
     assert!(!is_kept_after(|group| group.pass(600)), "no progress");
     assert!(!is_kept_after(|group| {
-        group.replica(1).set_disk_short(true);
+        group.replica(1).set_disk_low(true);
     }));
     assert!(!is_kept_after(|group| {
         group.link = Link::Nothing;
@@ -471,7 +471,7 @@ fn the_log_for_a_silent_voter_is_bounded() {
     assert!(!is_kept(30_000, |group| group.pass(600)));
     assert!(!is_kept(30_000, |group| group.write(15)), "as the copy");
     assert!(!is_kept(30_000, |group| {
-        group.replica(1).set_disk_short(true);
+        group.replica(1).set_disk_low(true);
     }));
     let long = |group: &mut Group<true>| group.step(1, Input::LogHeld { log_bytes: 130_000 });
     assert!(is_kept(40_000, long) && !is_kept(30_000, long));

@@ -12,7 +12,7 @@
 mod invariants;
 pub(super) mod turns;
 
-use super::io::{DiskReport, NotTaken};
+use super::io::{DiskReport, TakeSnapshotError};
 use super::retention::{
     LOG_GROWTH_MAX, LogGrowth, PendingInstalls, SnapshotClass, Transfers, classify_snapshot,
     compactable_index, is_due, is_large, is_large_due,
@@ -140,7 +140,7 @@ impl<M: StateMachine> Replica<M> {
     /// verified.
     pub(super) fn on_disk_checked(&mut self, report: DiskReport, now: Instant) {
         self.snapshots.disk = Some(report);
-        self.set_disk_short(report.is_short);
+        self.set_disk_low(report.is_short);
         // A read-only node may apply no more entries.
         if report.is_short && self.is_large_due().is_some() {
             self.take_snapshot_if_due(now);
@@ -237,7 +237,11 @@ impl<M: StateMachine> Replica<M> {
 
     /// Handles the result of writing a snapshot. If it failed, the log keeps its entries until a
     /// later attempt succeeds.
-    pub(super) fn on_snapshot_taken(&mut self, result: Result<Meta, NotTaken>, now: Instant) {
+    pub(super) fn on_snapshot_taken(
+        &mut self,
+        result: Result<Meta, TakeSnapshotError>,
+        now: Instant,
+    ) {
         self.snapshots.taking = false;
         match result {
             Ok(meta) => {
@@ -250,7 +254,7 @@ impl<M: StateMachine> Replica<M> {
             }
             Err(reason) => {
                 self.snapshots.paused_until = now.plus(SNAPSHOT_RETRY_PAUSE);
-                if reason == NotTaken::NoSpace {
+                if reason == TakeSnapshotError::NoSpace {
                     self.free_space();
                 }
             }

@@ -33,7 +33,7 @@ pub use format::{Description, Meta};
 use serde::Serialize;
 pub use transfer::{Offer, OpenSnapshot, Receiver, read_chunk};
 
-use base::disk_error::{is_shortage, is_unreadable};
+use base::disk_error::{is_resource_exhausted, is_unreadable};
 use std::path::{Path, PathBuf};
 
 /// Why a snapshot could not be written or read.
@@ -111,12 +111,12 @@ impl Error {
     }
 
     /// True if disk space, memory or file descriptors ran out, so that a later retry may succeed.
-    pub fn is_shortage(&self) -> bool {
+    pub fn is_resource_exhausted(&self) -> bool {
         match self {
             Error::NoSpace { .. } | Error::LowSpace { .. } => true,
-            Error::Io { source, .. } => is_shortage(source),
+            Error::Io { source, .. } => is_resource_exhausted(source),
             Error::State(error) => matches!(error, base::view::Error::Shortage { .. }),
-            Error::Store(error) => error.is_shortage(),
+            Error::Store(error) => error.is_resource_exhausted(),
             _ => false,
         }
     }

@@ -91,7 +91,7 @@ impl Fleet {
             (true, false) => (second, first),
             (false, _) => (first, second),
         };
-        other.can_mean(&single.volume) && !self.view.volumes.contains_key(&single.volume)
+        other.can_resolve_to(&single.volume) && !self.view.volumes.contains_key(&single.volume)
     }
 
     /// Migrates from feature level 1, where names stood for ownership: records the stacks of

@@ -77,7 +77,7 @@ impl Trust {
 impl State {
     fn has_issuer(&self, peer: &Peer) -> bool {
         let mut roots = self.bundle.iter().flat_map(|bundle| bundle.roots());
-        roots.any(|root| peer.certificate.names_issuer(root))
+        roots.any(|root| peer.certificate.claims_issuer(root))
     }
 
     /// An empty list says nothing: the worker may have restarted without its saved one.

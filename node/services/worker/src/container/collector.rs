@@ -10,7 +10,7 @@ use super::overlay;
 use super::store::{BLOBS, LAYERS, MANIFESTS, REFS, TMP, UNPACKED, USED_FILE};
 use super::store::{CachedImage, LayerRecord, RECORD_FILE, entry_name, scope};
 use super::store::{HELD_FILE, UPLOADS};
-use crate::image_cache::{Cache, DiskSpace, Image, ImageUse, Need, Trigger, held_uploads};
+use crate::image_cache::{Cache, DiskSpace, Image, ImagePriority, ImageUse, Trigger, held_uploads};
 use crate::process::remove_dir;
 use crate::tree::{self, Usage};
 use api_types::images::{ImageStatus, NodeImages, Pruned, StoredImage};
@@ -86,7 +86,7 @@ impl Collector {
         *lock(&self.shared.uses) = Some(uses);
     }
 
-    pub(super) fn need_of(&self, image: &str) -> Option<Need> {
+    pub(super) fn need_of(&self, image: &str) -> Option<ImagePriority> {
         let uses = lock(&self.shared.uses);
         let own = uses.iter().flatten().filter(|used| used.image == image);
         own.map(|used| used.need).max()
@@ -127,7 +127,7 @@ impl Collector {
     }
 
     /// Fails unless a pull may write `bytes`, if necessary after a collection.
-    pub(super) fn make_room(&self, need: Need, bytes: u64) -> io::Result<()> {
+    pub(super) fn make_room(&self, need: ImagePriority, bytes: u64) -> io::Result<()> {
         let mut may_free_more = true;
         loop {
             let disk = self.disk()?;
@@ -147,7 +147,7 @@ impl Collector {
                 return Err(io::Error::new(io::ErrorKind::StorageFull, message));
             }
             may_free_more = self.collect(Trigger::Pull { need, bytes }, drop)?;
-            if may_free_more && need > Need::Standby {
+            if may_free_more && need > ImagePriority::Standby {
                 self.evictions.notify_one();
             }
         }
@@ -225,13 +225,15 @@ impl Collector {
                 name: record.name.clone(),
                 digest: record.digest.as_ref()?.to_string(),
                 status: match image.need {
-                    Some(Need::Current) => ImageStatus::InUse,
-                    Some(Need::Rollback) if service::uploaded::stack_of(&record.name).is_some() => {
+                    Some(ImagePriority::Current) => ImageStatus::InUse,
+                    Some(ImagePriority::Rollback)
+                        if service::uploaded::stack_of(&record.name).is_some() =>
+                    {
                         ImageStatus::Uploaded
                     }
-                    Some(Need::Rollback) => ImageStatus::Rollback,
-                    Some(Need::Standby) => ImageStatus::Standby,
-                    Some(Need::Upload) => ImageStatus::Uploaded,
+                    Some(ImagePriority::Rollback) => ImageStatus::Rollback,
+                    Some(ImagePriority::Standby) => ImageStatus::Standby,
+                    Some(ImagePriority::Upload) => ImageStatus::Uploaded,
                     None => ImageStatus::Unused,
                 },
                 size_bytes: cache.size_of(&image.entries).bytes,
@@ -350,12 +352,12 @@ impl Collector {
             // No registry has an upload, so not even a standby copy of one is displaced.
             let is_upload = service::uploaded::stack_of(&record.name).is_some();
             if is_upload && need.is_some() {
-                need = need.max(Some(Need::Rollback));
+                need = need.max(Some(ImagePriority::Rollback));
             } else if held.contains(entry) {
-                need = need.max(Some(Need::Upload));
+                need = need.max(Some(ImagePriority::Upload));
             }
             if !is_known || entries.iter().take(2).any(|own| active.contains(own)) {
-                need = Some(Need::Current);
+                need = Some(ImagePriority::Current);
             }
             let idle = self.idle(entry);
             images.push(Image {

@@ -3,7 +3,7 @@
 use super::ContainerExecutor;
 use super::collector::Collector;
 use crate::executor::Executor;
-use crate::image_cache::{Need, Trigger};
+use crate::image_cache::{ImagePriority, Trigger};
 use crate::tree::{self, Usage};
 use api_types::images::{NodeImages, Pruned};
 use base::error::{Code, Error};
@@ -51,7 +51,7 @@ impl ContainerExecutor {
             if is_due || collector.disk()?.pressure() != Usage::default() {
                 collector.collect(Trigger::Periodic, drop)?;
             }
-            io::Result::Ok(collector.disk()?.shortfall(Need::Current, 0))
+            io::Result::Ok(collector.disk()?.shortfall(ImagePriority::Current, 0))
         });
         match collected.await {
             Ok(Ok(shortfall)) if shortfall.bytes > 0 => self.measure_consumers(),

@@ -88,7 +88,7 @@ use crate::executor::{CheckFuture, Executor, InputFuture};
 use crate::files::logs::{LogPage, LogQuery};
 use crate::files::secret_files::SecretFile;
 use crate::files::volumes;
-use crate::image_cache::{ImageUse, Need};
+use crate::image_cache::{ImagePriority, ImageUse};
 use crate::image_peers::{BlobPart, ImagePeers};
 use crate::network::{Attachment, Networking};
 use crate::process::{PATH, ProcessExecutor, on_io_thread, permanent_error, temporary_error};
@@ -189,7 +189,7 @@ impl ContainerExecutor {
             secret: None,
             collector: collector::Collector::new(process.dir.clone(), env.clock.clone()),
             pins: Default::default(),
-            need: Need::Current,
+            need: ImagePriority::Current,
             peers: Arc::default(),
             lacks_room: Arc::default(),
             holder: None,

@@ -12,7 +12,7 @@ use super::{ContainerExecutor, on_io_thread, overlay, permanent_error, temporary
 use crate::files::secret_files::SecretFile;
 use crate::process::remove_dir;
 use crate::task::types::ExecutorError;
-use rt::processes::{Command, KillWith};
+use rt::processes::{Command, KillTrigger};
 use service::Spec;
 use service::network_volume::{NetworkVolume, check_options};
 use std::net::IpAddr;
@@ -108,7 +108,7 @@ impl ContainerExecutor {
         let (dir, mark) = (self.dir.join(&name), self.mark_prefix() + name.as_str());
         let mut command = Command {
             mark: mark.clone(),
-            kill_with: KillWith::Program,
+            kill_with: KillTrigger::Program,
             ..self.plain(vec!["true".to_owned()])
         };
         self.add_network_volumes(&mut command, &dir, &assignment.spec, &mut secrets)?;

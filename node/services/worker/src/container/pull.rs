@@ -15,7 +15,7 @@ use super::store::{
 use super::store::{LAYER_FILE, LAYERS, MANIFESTS, RECORD_FILE, ROOTFS, SILENCE_KNOWN};
 use super::tar_split::Recorder;
 use super::{on_io_thread, permanent_error, temporary_error};
-use crate::image_cache::Need;
+use crate::image_cache::ImagePriority;
 use crate::process::remove_dir;
 use crate::task::types::ExecutorError;
 use base::sync::lock;
@@ -51,7 +51,10 @@ pub(super) async fn pull(
     }
     let dir = store.dir.clone();
     on_io_thread(&store.io_thread, move || make_private(&dir)).await?;
-    let need = store.collector.need_of(&image).unwrap_or(Need::Current);
+    let need = store
+        .collector
+        .need_of(&image)
+        .unwrap_or(ImagePriority::Current);
     let store = store.for_pull(need);
     unpacked(&store, &image, &source).await.map(drop)
 }

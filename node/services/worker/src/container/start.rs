@@ -8,19 +8,20 @@ use super::{
 use crate::executor::Executor;
 use crate::files::log_writer::LogLimits;
 use crate::files::secret_files::SecretFile;
-use crate::image_cache::Need;
+use crate::image_cache::ImagePriority;
 use crate::network::Attachment;
 use crate::task::types::{ExecutorError, ProcessHandle};
 use base::sync::lock;
 use rt::processes;
-use rt::processes::{Command, ExitInfo, KillWith, ProcessId};
+use rt::processes::{Command, ExitInfo, KillTrigger, ProcessId};
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 use worker_protocol::assignment::Assignment;
 
 /// First and longest pause between two checks whether a container has started.
-const BEGIN_LOOK: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+const START_POLL_BACKOFF: (Duration, Duration) =
+    (Duration::from_millis(10), Duration::from_millis(200));
 /// Maximum length of a runtime's error message.
 const OUTPUT_BYTES_MAX: usize = 500;
 
@@ -61,7 +62,7 @@ impl ContainerExecutor {
             let mut options = store::BundleOptions::of(&self.dir, assignment)?;
             let gone = self.preparing.begin(assignment.task);
             options.is_overlay = self.has_overlays().await;
-            let store = self.store.for_pull(Need::Current);
+            let store = self.store.for_pull(ImagePriority::Current);
             let provided = store.create_bundle(image, bundle, options, &gone).await;
             self.preparing.end(assignment.task);
             if gone.is_cancelled() {
@@ -177,7 +178,7 @@ impl ContainerExecutor {
         });
         let mut command = command.await?;
         let mut options = self.shim_options(&assignment);
-        if self.is_detached() && command.kill_with == KillWith::None {
+        if self.is_detached() && command.kill_with == KillTrigger::None {
             // The command would get a keeper for this file, which costs as much as the shim.
             options.exit_file = command.exit_file.take();
         }
@@ -246,7 +247,7 @@ impl ContainerExecutor {
 
     /// Waits until the container runs. If the runtime ends before that, returns its result.
     async fn wait_until_started(&self, key: Key, process: ProcessId) -> Result<(), ExitInfo> {
-        let (mut pause, longest) = BEGIN_LOOK;
+        let (mut pause, longest) = START_POLL_BACKOFF;
         loop {
             let look = self.clock.timeout(pause, self.processes.wait(process));
             let ended = look.await.ok();

@@ -36,7 +36,7 @@ use super::mounts::check_no_link;
 use super::overlay;
 use super::stack::Stack;
 use super::{on_io_thread, permanent_error, temporary_error};
-use crate::image_cache::Need;
+use crate::image_cache::ImagePriority;
 use crate::image_peers::{Holder, ImagePeers};
 use crate::process::remove_dir;
 use crate::task::types::ExecutorError;
@@ -105,7 +105,7 @@ pub(super) struct Store {
     pub(super) collector: Collector,
     /// The entries and the urgency of one pull; see [`Store::for_pull`].
     pub(super) pins: Pins,
-    pub(super) need: Need,
+    pub(super) need: ImagePriority,
     /// Whether that pull has run out of disk space, where no other source would help.
     pub(super) lacks_room: Arc<AtomicBool>,
     pub(super) peers: Arc<Mutex<Option<ImagePeers>>>,
@@ -231,7 +231,7 @@ pub(super) struct TaskImage {
 
 impl Store {
     /// The store for one pull. What that uses is not collected until all clones are dropped.
-    pub(super) fn for_pull(&self, need: Need) -> Store {
+    pub(super) fn for_pull(&self, need: ImagePriority) -> Store {
         Store {
             pins: self.collector.pins(),
             need,

@@ -27,7 +27,7 @@ pub(super) const LINKS_MAX: usize = 40;
 pub(super) const DEPTH_MAX: usize = 128;
 
 /// Flags to open a directory for lookups.
-const LOOK: OFlags = OFlags::PATH
+const LOOKUP_FLAGS: OFlags = OFlags::PATH
     .union(OFlags::DIRECTORY)
     .union(OFlags::NOFOLLOW)
     .union(OFlags::CLOEXEC);
@@ -138,7 +138,7 @@ impl Tree {
 
     fn root(&self) -> io::Result<Dir> {
         Ok(Dir {
-            fd: fs::openat(&self.top, ".", LOOK, Mode::empty())?,
+            fd: fs::openat(&self.top, ".", LOOKUP_FLAGS, Mode::empty())?,
             path: PathBuf::new(),
         })
     }
@@ -147,7 +147,7 @@ impl Tree {
 impl Dir {
     /// Opens the subdirectory `name`. Does not follow a symbolic link.
     fn enter(&self, name: &OsStr) -> Result<Dir, Errno> {
-        let fd = fs::openat(&self.fd, name, LOOK, Mode::empty())?;
+        let fd = fs::openat(&self.fd, name, LOOKUP_FLAGS, Mode::empty())?;
         let path = self.path.join(name);
         Ok(Dir { fd, path })
     }

@@ -6,7 +6,7 @@ use super::files::{disk_error, make_private, sync_tree, write_atomic};
 use super::image::{Config, Digest, Document, Source, pinned};
 use super::store::{HELD_FILE, LAYERS, MANIFESTS, ROOTFS, Store, UPLOADS, USED_FILE, scope};
 use super::{ContainerExecutor, on_io_thread, permanent_error, pull, temporary_error};
-use crate::image_cache::Need;
+use crate::image_cache::ImagePriority;
 use crate::process::remove_dir;
 use crate::task::types::ExecutorError;
 use base::error::{Code, Error};
@@ -89,7 +89,11 @@ impl ContainerExecutor {
     }
 
     fn staging(&self, image: &str) -> (Store, PathBuf) {
-        let need = self.store.collector.need_of(image).unwrap_or(Need::Upload);
+        let need = self
+            .store
+            .collector
+            .need_of(image)
+            .unwrap_or(ImagePriority::Upload);
         let mut store = self.store.for_pull(need);
         store.secret = scope(image, None);
         let dir = store.entry(UPLOADS, &Digest::of(image.as_bytes()));

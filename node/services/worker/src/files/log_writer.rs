@@ -155,7 +155,7 @@ impl Stamps {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::logs::{LogQuery, LogStream, Since, read};
+    use crate::files::logs::{LogQuery, LogStart, LogStream, read};
 
     #[test]
     fn lines_keep_their_offsets_and_times_through_rotations() {
@@ -175,11 +175,11 @@ mod tests {
                 .unwrap();
         }
         for (since, first) in [
-            (Since::Offset(0), 3),
-            (Since::Offset(10), 5),
-            (Since::AgoMs(4_500), 4),
-            (Since::AgoMs(1_500), 7),
-            (Since::AgoMs(0), 8),
+            (LogStart::Offset(0), 3),
+            (LogStart::Offset(10), 5),
+            (LogStart::AgoMs(4_500), 4),
+            (LogStart::AgoMs(1_500), 7),
+            (LogStart::AgoMs(0), 8),
         ] {
             let query = LogQuery {
                 stream: LogStream::Stdout,

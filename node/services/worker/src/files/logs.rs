@@ -67,14 +67,14 @@ pub struct LogQuery {
     /// `since` is set.
     pub tail: Option<usize>,
     /// Where the page begins.
-    pub since: Option<Since>,
+    pub since: Option<LogStart>,
     /// Whether each line begins with its time and a space. Offsets do not count these bytes.
     pub timestamps: bool,
 }
 
 /// Where a page of a log begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Since {
+pub enum LogStart {
     /// At this offset: bytes since the task's first byte.
     Offset(u64),
     /// At the output written this many milliseconds ago. May begin earlier, by up to one interval
@@ -298,8 +298,8 @@ pub(crate) fn read(file: &Path, query: &LogQuery, wall_ms: u64) -> io::Result<Lo
     let parts = parts(file);
     let oldest = parts[0].0;
     let from = match query.since {
-        Some(Since::Offset(offset)) => offset.clamp(oldest, end),
-        Some(Since::AgoMs(ago)) => {
+        Some(LogStart::Offset(offset)) => offset.clamp(oldest, end),
+        Some(LogStart::AgoMs(ago)) => {
             offset_at(file, &parts, wall_ms.saturating_sub(ago)).clamp(oldest, end)
         }
         None => end.saturating_sub(PAGE_BYTES_MAX).max(oldest),
@@ -595,7 +595,7 @@ mod tests {
             let text = String::from_utf8(page.bytes.to_vec()).unwrap();
             (page.from_offset, text, page.next_offset)
         };
-        let page = |offset: Option<u64>, tail| get(tail, offset.map(Since::Offset));
+        let page = |offset: Option<u64>, tail| get(tail, offset.map(LogStart::Offset));
         write("one\ntwo\n");
         assert_eq!(page(Some(4), None), (4, "two\n".to_owned(), 8));
         rotate_all(root.path(), 1, 2, now.get()).unwrap();
@@ -603,17 +603,17 @@ mod tests {
         now.set(2_000);
         write("three\n");
         assert_eq!(
-            get(None, Some(Since::AgoMs(500))),
+            get(None, Some(LogStart::AgoMs(500))),
             (8, "three\n".to_owned(), 14)
         );
         assert_eq!(
-            get(None, Some(Since::AgoMs(1_500))).0,
+            get(None, Some(LogStart::AgoMs(1_500))).0,
             0,
             "before the first index entry"
         );
         assert_eq!(page(Some(4), None), (4, "two\nthree\n".to_owned(), 14));
         rotate_all(root.path(), 1, 2, now.get()).unwrap();
-        assert_eq!(get(None, Some(Since::AgoMs(0))), (14, String::new(), 14));
+        assert_eq!(get(None, Some(LogStart::AgoMs(0))), (14, String::new(), 14));
         write("four");
         assert_eq!(page(None, Some(2)), (8, "three\nfour".to_owned(), 18));
         assert_eq!(page(None, Some(0)), (18, String::new(), 18));

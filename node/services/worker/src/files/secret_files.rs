@@ -205,7 +205,7 @@ impl SecretDir {
     }
 
     /// Removes the files of all tasks except `running`.
-    pub fn clear_others(&self, running: &BTreeSet<TaskId>) {
+    pub fn retain_tasks(&self, running: &BTreeSet<TaskId>) {
         let listed = fs::read_dir(&self.own).into_iter().flatten().flatten();
         for entry in listed {
             let name = entry.file_name();
@@ -318,7 +318,7 @@ mod tests {
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(&path), mode(&secret_dir.dir(first))), (0o440, 0o700));
         assert_eq!(mode(&secret_dir.own), 0o700);
-        secret_dir.clear_others(&BTreeSet::from([second]));
+        secret_dir.retain_tasks(&BTreeSet::from([second]));
         assert!(!secret_dir.dir(first).exists() && secret_dir.dir(second).exists());
         secret_dir.clear(second);
         assert!(!secret_dir.dir(second).exists());

@@ -15,7 +15,7 @@ mod usage;
 mod volume_route;
 
 use crate::executor::Executor;
-use crate::files::logs::{LogQuery, LogStream, Since};
+use crate::files::logs::{LogQuery, LogStart, LogStream};
 use crate::http_server::restart_request::RestartRequest;
 use crate::http_server::status::Status;
 use crate::manager_client::security::Security;
@@ -442,11 +442,11 @@ fn log_query(text: &str) -> Result<LogQuery, Error> {
             }
             ("since_offset", offset) => {
                 let offset = offset.parse().map_err(|_| wrong("a number of bytes"))?;
-                query.since = Some(Since::Offset(offset));
+                query.since = Some(LogStart::Offset(offset));
             }
             ("since_ms_ago", ago) => {
                 let ago = ago.parse().map_err(|_| wrong("milliseconds"))?;
-                query.since = Some(Since::AgoMs(ago));
+                query.since = Some(LogStart::AgoMs(ago));
             }
             _ => {
                 let message = format!("unknown parameter {name}");
@@ -501,13 +501,13 @@ mod tests {
         let wanted = LogQuery {
             stream: LogStream::Stderr,
             tail: Some(5),
-            since: Some(Since::Offset(7)),
+            since: Some(LogStart::Offset(7)),
             timestamps: false,
         };
         assert_eq!(query, wanted);
         assert_eq!(log_query("").unwrap().tail, Some(TAIL_LINES));
         let ago = log_query("since_ms_ago=9").unwrap().since;
-        assert_eq!(ago, Some(Since::AgoMs(9)));
+        assert_eq!(ago, Some(LogStart::AgoMs(9)));
         let both = "since_offset=7&since_ms_ago=9";
         for wrong in [
             "stream=x",

@@ -6,7 +6,7 @@
 
 use crate::executor::Executor;
 use crate::files::secret_files::{self, open_value};
-use crate::image_cache::{ImageUse, Need};
+use crate::image_cache::{ImagePriority, ImageUse};
 use crate::manager_client::outbox::Outbox;
 use crate::task::types::ExecutorError;
 use base::types::WorkerId;
@@ -62,9 +62,9 @@ impl Wanted {
         let mut images = BTreeSet::new();
         for task in tasks {
             let need = match task.desired {
-                Desired::Run => Need::Current,
+                Desired::Run => ImagePriority::Current,
                 // Managers of version 0.1 do not name the rollback image.
-                _ if given.retained_images.is_empty() => Need::Rollback,
+                _ if given.retained_images.is_empty() => ImagePriority::Rollback,
                 _ => continue,
             };
             images.extend(task.spec.image.clone().map(|image| ImageUse {
@@ -77,11 +77,14 @@ impl Wanted {
             images.insert(ImageUse {
                 image,
                 secret,
-                need: Need::Rollback,
+                need: ImagePriority::Rollback,
             });
         }
         for request in &given.requests {
-            let need = request.id.slot.map_or(Need::Standby, |_| Need::Current);
+            let need = request
+                .id
+                .slot
+                .map_or(ImagePriority::Standby, |_| ImagePriority::Current);
             images.extend(request.pull.as_ref().map(|pull| image_use(pull, need)));
         }
         let is_settled = given
@@ -95,13 +98,15 @@ impl Wanted {
 
     /// Returns whether they have changed.
     pub(crate) fn set_site_images(&mut self, pulls: &[Pull]) -> bool {
-        let images = pulls.iter().map(|pull| image_use(pull, Need::Standby));
+        let images = pulls
+            .iter()
+            .map(|pull| image_use(pull, ImagePriority::Standby));
         let before = std::mem::replace(&mut self.site_images, images.collect());
         before != self.site_images
     }
 }
 
-fn image_use(pull: &Pull, need: Need) -> ImageUse {
+fn image_use(pull: &Pull, need: ImagePriority) -> ImageUse {
     ImageUse {
         image: pull.image.clone(),
         secret: pull.credentials.as_ref().map(|(name, _)| name.clone()),

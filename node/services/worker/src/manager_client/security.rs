@@ -201,7 +201,7 @@ impl Security {
         let state = lock(&self.0.state);
         let mut roots = state.trust.iter().flat_map(TrustBundle::roots);
         roots.all(|root| root.fingerprint() != token.authority)
-            && manager.certificate.names_issuer_key(token.authority)
+            && manager.certificate.claims_issuer_key(token.authority)
     }
 
     /// Checks that `worker` is at the other end. A worker with a certificate accepts no other
@@ -279,7 +279,7 @@ impl Security {
         };
         let subject = Subject::Worker(worker);
         let own = Identity { cluster, subject };
-        let credentials = match Credentials::from_answer(pending.key, answer) {
+        let credentials = match Credentials::from_response(pending.key, answer) {
             Ok(credentials) if *credentials.identity() == own => credentials,
             Ok(other) => {
                 let holder = &other.identity().subject;

@@ -36,7 +36,7 @@ use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::TaskId;
 use rt::net::BoxFuture;
-use rt::processes::{Command, Freezing, KillWith, ProcessId, Usage};
+use rt::processes::{Command, Freezing, KillTrigger, ProcessId, Usage};
 use rt::{Clock, Env, Instant, IoThread, Net, Processes, processes};
 use service::ports::{PORT_VARIABLE, PORT_VARIABLE_PREFIX};
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +51,8 @@ use worker_protocol::report::Exit;
 /// `PATH` of tasks.
 pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// First and longest pause between two checks whether killed processes have ended.
-const GONE_LOOK: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(1_000));
+const EXIT_POLL_BACKOFF: (Duration, Duration) =
+    (Duration::from_millis(10), Duration::from_millis(1_000));
 
 #[derive(Clone)]
 pub struct ProcessExecutor {
@@ -69,7 +70,7 @@ pub struct ProcessExecutor {
     /// Where secrets are written.
     secret_files: SecretDir,
     /// What terminates a task that needs no lease.
-    kill_with: KillWith,
+    kill_with: KillTrigger,
     /// Length of the worker's lease.
     lease_ms: u64,
     /// Length at which a log is rotated, bytes.
@@ -95,7 +96,7 @@ impl ProcessExecutor {
             removals: env.io_threads.open("removals"),
             io_threads: env.io_threads.clone(),
             secret_files: SecretDir::new(Path::new(secret_files::BASE), &dir),
-            kill_with: KillWith::None,
+            kill_with: KillTrigger::None,
             lease_ms: crate::task::types::millis(knobs.worker_lease),
             dir,
             log_bytes: knobs.task_log_bytes,
@@ -114,16 +115,16 @@ impl ProcessExecutor {
 
     /// Makes all tasks end with this program, however it ends: for workers that are never started
     /// again.
-    pub fn killed_with_program(mut self) -> Self {
-        self.kill_with = KillWith::Program;
+    pub fn kill_tasks_on_exit(mut self) -> Self {
+        self.kill_with = KillTrigger::Program;
         self
     }
 
     /// What terminates a task's process.
-    pub(crate) fn kill_with(&self, assignment: &Assignment) -> KillWith {
+    pub(crate) fn kill_with(&self, assignment: &Assignment) -> KillTrigger {
         if assignment.spec.lease {
             let early_ms = assignment.spec.failover.lease_early_ms(self.lease_ms);
-            KillWith::Lease { early_ms }
+            KillTrigger::Lease { early_ms }
         } else {
             self.kill_with
         }
@@ -131,9 +132,9 @@ impl ProcessExecutor {
 
     /// What terminates a health check. It always ends with the program, because a check is never
     /// found as an orphan.
-    pub(crate) fn check_kill_with(&self, assignment: &Assignment) -> KillWith {
+    pub(crate) fn check_kill_with(&self, assignment: &Assignment) -> KillTrigger {
         match self.kill_with(assignment) {
-            KillWith::None => KillWith::Program,
+            KillTrigger::None => KillTrigger::Program,
             tied => tied,
         }
     }
@@ -171,7 +172,7 @@ impl ProcessExecutor {
     pub(crate) async fn clear_other_secrets(&self, running: BTreeSet<TaskId>) {
         let secret_dir = self.secret_files.clone();
         self.io_thread
-            .run(move || secret_dir.clear_others(&running))
+            .run(move || secret_dir.retain_tasks(&running))
             .await
             .unwrap_or(())
     }
@@ -321,7 +322,7 @@ impl ProcessExecutor {
 
     /// Kills processes with this marker until none is left.
     pub(crate) async fn kill_marked(&self, mark: &str) {
-        let (mut pause, longest) = GONE_LOOK;
+        let (mut pause, longest) = EXIT_POLL_BACKOFF;
         loop {
             match self.processes.marked(mark).await {
                 Ok(mut found) => {

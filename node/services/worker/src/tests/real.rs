@@ -6,7 +6,7 @@
 
 use super::assignment;
 use crate::executor::Executor;
-use crate::files::logs::{LogQuery, LogStream, Since};
+use crate::files::logs::{LogQuery, LogStart, LogStream};
 use crate::process::ProcessExecutor;
 use crate::task::types::{ProcessHandle, Signal};
 use base::knobs::Knobs;
@@ -499,7 +499,7 @@ async fn task_logs_can_be_read_and_followed() {
             timestamps: false,
             stream,
             tail: Some(1),
-            since: since.map(Since::Offset),
+            since: since.map(LogStart::Offset),
         };
         worker.executor.logs(TaskId(task), query).await
     };

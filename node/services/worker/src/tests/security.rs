@@ -8,7 +8,7 @@ use crate::disk::Disk;
 use crate::manager_client::security::Security;
 use base::types::{ClusterId, NodeId, WorkerId};
 use identity::ca::USER_LIFETIME;
-use identity::credentials::answer_pem;
+use identity::credentials::response_pem;
 use identity::{
     CaRecord, Certificate, CertificateAuthority, Credentials, Identity, JoinToken, Peer,
     PrivateKey, SigningRequest, Subject, request,
@@ -117,7 +117,7 @@ impl Cluster {
         let pending = worker.request_certificate().unwrap();
         let request = request::from_pem(&pending.request).unwrap();
         let certificate = self.issue(&request, Subject::Worker(WORKER));
-        let answer = answer_pem(&certificate, &self.record.trust(CLUSTER));
+        let answer = response_pem(&certificate, &self.record.trust(CLUSTER));
         let accepting = worker.accept(pending, Some(&answer), CLUSTER, WORKER);
         accepting.await;
     }

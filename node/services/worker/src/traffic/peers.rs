@@ -28,7 +28,7 @@ pub(crate) const SERVING_PATH: &str = "/v1/serving";
 pub(crate) const HEARTBEATS_MISSED: u32 = 3;
 /// Timeout of a question.
 const QUESTION_MAX: Duration = Duration::from_secs(4);
-const ANSWER_BYTES_MAX: usize = 256 << 10;
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// Response of [`SERVING_PATH`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -71,8 +71,8 @@ impl Responder {
     }
 }
 
-/// Asks other workers.
-pub(crate) struct Asker {
+/// Probes other workers.
+pub(crate) struct PeerProber {
     pub(crate) clock: Clock,
     pub(crate) net: Net,
     pub(crate) tasks: TaskGroup,
@@ -89,7 +89,7 @@ pub(crate) struct Asker {
     pub(crate) down: watch::Sender<BTreeSet<TaskId>>,
 }
 
-impl Asker {
+impl PeerProber {
     pub(crate) async fn run(self) {
         let (mut health, mut open) = (PeerHealth::default(), FuturesUnordered::new());
         let mut round = self.clock.sleep(ROUND);
@@ -155,7 +155,7 @@ impl Asker {
         if !response.status().is_success() {
             return Err(format!("{SERVING_PATH} returned {}", response.status()));
         }
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect();
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect();
         let body = body.await.map_err(|error| error.to_string())?.to_bytes();
         let answer: Serving = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
         let (cluster, _) = self.catalog.borrow().identity();
@@ -206,7 +206,7 @@ mod tests {
     const OTHER: WorkerId = WorkerId(3);
 
     /// The worker `OWN`, which has no tasks and knows of task 8 on `OTHER`.
-    async fn asker() -> Asker {
+    async fn prober() -> PeerProber {
         let (root, env) = (tempfile::tempdir().unwrap(), rt::real::env("test").unwrap());
         let disk = Disk::new(env.io_threads.open("worker"), root.path().to_owned());
         let task = Endpoint {
@@ -232,7 +232,7 @@ mod tests {
         let mut catalog = Catalog::default();
         catalog.begin(CLUSTER, OWN);
         catalog.apply(0, answer);
-        Asker {
+        PeerProber {
             security: Security::load(&env, disk, None).await,
             tasks: env.tasks(),
             is_allowed: |_| true,
@@ -268,14 +268,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_worker_names_its_serving_tasks_unless_it_is_starting_or_removed() {
-        let asker = asker().await;
+        let prober = prober().await;
         let answer = |local| {
             let responder = Responder {
-                catalog: asker.catalog.clone(),
+                catalog: prober.catalog.clone(),
                 local: fixed(local),
                 pacer: Mutex::default(),
             };
-            let answer = responder.answer(&asker.security, None, asker.clock.now());
+            let answer = responder.answer(&prober.security, None, prober.clock.now());
             answer.map_err(|error| error.code)
         };
         let tasks = [task(5, true), task(6, false)];
@@ -289,8 +289,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_worker_asks_others_only_while_it_runs_and_managers_are_silent() {
-        let (mut asker, mut health) = (asker().await, PeerHealth::default());
-        let [(question, address)] = &asker.begin_round(&mut health)[..] else {
+        let (mut prober, mut health) = (prober().await, PeerHealth::default());
+        let [(question, address)] = &prober.begin_round(&mut health)[..] else {
             panic!("one worker must be asked");
         };
         assert_eq!((question.worker, &**address), (OTHER, "other:8200"));
@@ -301,20 +301,24 @@ mod tests {
             ask_again_ms: 1_000,
         };
         hear(&mut health, *question, Ok(answer));
-        asker.publish(health.down());
-        assert_eq!(*asker.down.borrow(), [TaskId(8)].into());
+        prober.publish(health.down());
+        assert_eq!(*prober.down.borrow(), [TaskId(8)].into());
 
-        asker.silence_max = Duration::from_hours(1);
-        assert_eq!(asker.begin_round(&mut health), []);
+        prober.silence_max = Duration::from_hours(1);
+        assert_eq!(prober.begin_round(&mut health), []);
         assert!(health.down().is_empty(), "managers know better");
-        (asker.silence_max, asker.local) = (Duration::ZERO, fixed(Local::default()));
-        assert_eq!(asker.begin_round(&mut health), [], "the worker is starting");
+        (prober.silence_max, prober.local) = (Duration::ZERO, fixed(Local::default()));
+        assert_eq!(
+            prober.begin_round(&mut health),
+            [],
+            "the worker is starting"
+        );
     }
 
     #[tokio::test]
     async fn an_answer_counts_only_if_it_is_a_success_and_from_the_worker_that_was_asked() {
-        let asker = asker().await;
-        let mut listener = asker.net.listen("127.0.0.1:0").await.unwrap();
+        let prober = prober().await;
+        let mut listener = prober.net.listen("127.0.0.1:0").await.unwrap();
         let address = listener.local_address();
         for (status, cluster, worker, refusal) in [
             (200, CLUSTER, OTHER, None),
@@ -341,7 +345,7 @@ mod tests {
                 stream.flush().await.unwrap();
                 stream
             };
-            let (answer, _open) = tokio::join!(asker.exchange(OTHER, &address), respond);
+            let (answer, _open) = tokio::join!(prober.exchange(OTHER, &address), respond);
             match refusal {
                 None => assert_eq!(answer.unwrap().tasks, serving.tasks),
                 Some(text) => assert!(answer.unwrap_err().contains(text), "{text}"),

@@ -9,7 +9,7 @@ use base::types::{ClusterId, GroupId, Index, NodeId, Term};
 use host::BOOTSTRAP_POSITION;
 use host::groups::restore::SurvivingReplica;
 use raft::eraftpb::{ConfState, Entry, EntryType};
-use replica::state_machine::{Committed, NotLoaded, StateMachine};
+use replica::state_machine::{Committed, LoadError, StateMachine};
 use std::path::Path;
 use std::sync::Arc;
 use store::snapshot;
@@ -85,8 +85,8 @@ pub(super) fn copy(
     let entries = match copy_saved(replica, group, &group_dir.join(machine::DIR), options) {
         Ok(entries) => {
             machine.load_saved(false).map_err(|error| match error {
-                NotLoaded::Shortage(why) => Failure::Full(why),
-                NotLoaded::Lost(why) => Failure::Broken(why),
+                LoadError::Shortage(why) => Failure::Full(why),
+                LoadError::Lost(why) => Failure::Broken(why),
             })?;
             entries
         }

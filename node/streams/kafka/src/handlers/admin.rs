@@ -1,7 +1,7 @@
 //! Administration of topics.
 
 use super::{broker_settings, distinct, names_of, place};
-use crate::broker::{Setting, SettingsEdit, Shape, TopicInfo};
+use crate::broker::{Setting, SettingsEdit, TopicInfo, TopicLayout};
 use crate::messages::admin::*;
 use crate::request::Header;
 use crate::server::Context;
@@ -104,7 +104,7 @@ async fn create_topic(
         number if number > 0 => Ok(usize::try_from(number).ok()),
         _ => refuse(code, why),
     };
-    let mut shape = Shape {
+    let mut shape = TopicLayout {
         partitions: number(
             i64::from(topic.num_partitions),
             ErrorCode::InvalidPartitions,

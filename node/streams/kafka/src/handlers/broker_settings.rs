@@ -105,7 +105,7 @@ fn fixed(name: &'static str, value_type: ValueType, value: &dyn ToString) -> Set
         name,
         value: value.to_string(),
         is_default: true,
-        is_obeyed: true,
+        has_effect: true,
         value_type,
         about: "",
     }

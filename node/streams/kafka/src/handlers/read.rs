@@ -1,7 +1,7 @@
 //! Reading records, and finding offsets.
 
 use super::{distinct_partitions, names_of, place, wait_for_leaders};
-use crate::broker::{At, Fetched, Found, Position};
+use crate::broker::{Fetched, Found, OffsetSpec, Position};
 use crate::messages::records::*;
 use crate::quotas::{Client, Resource::FetchedBytes};
 use crate::request::Header;
@@ -371,19 +371,19 @@ async fn find(
     let position = context.broker.position(place)?;
     check_epoch(position, wanted.current_leader_epoch)?;
     let at = match wanted.timestamp {
-        -1 if isolation == Isolation::ReadCommitted => At::Stable,
-        -1 => At::End,
-        -2 => At::Start,
-        -3 => At::LatestTime,
-        -4 => At::LocalStart,
-        -5 => At::LastRemote,
-        -6 => At::NextUpload,
-        time if time >= 0 => At::Time(time),
+        -1 if isolation == Isolation::ReadCommitted => OffsetSpec::Stable,
+        -1 => OffsetSpec::End,
+        -2 => OffsetSpec::Start,
+        -3 => OffsetSpec::LatestTime,
+        -4 => OffsetSpec::LocalStart,
+        -5 => OffsetSpec::LastRemote,
+        -6 => OffsetSpec::NextUpload,
+        time if time >= 0 => OffsetSpec::Time(time),
         _ => return Err(ErrorCode::InvalidRequest),
     };
     let found = context.broker.find(place, at).await?;
     let end = context.broker.position(place)?.end_for(isolation);
-    let is_record = matches!(at, At::Time(_) | At::LatestTime);
+    let is_record = matches!(at, OffsetSpec::Time(_) | OffsetSpec::LatestTime);
     Ok(found.filter(|found| !is_record || found.offset < end))
 }
 

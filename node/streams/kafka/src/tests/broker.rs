@@ -187,7 +187,7 @@ impl Broker for OneTopic {
         Box::pin(ready(()))
     }
 
-    fn find<'a>(&'a self, _: &'a TopicPartition, _: At) -> Pending<'a, Option<Found>> {
+    fn find<'a>(&'a self, _: &'a TopicPartition, _: OffsetSpec) -> Pending<'a, Option<Found>> {
         unreachable!()
     }
 
@@ -245,7 +245,7 @@ impl Broker for OneTopic {
         &'a self,
         _: &'a str,
         _: &'a str,
-        _: Shape,
+        _: TopicLayout,
         _: BTreeMap<String, String>,
         _: bool,
     ) -> Pending<'a, TopicInfo, Refusal> {

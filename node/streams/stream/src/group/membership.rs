@@ -1,7 +1,8 @@
 //! The transitions of one group.
 
 use super::{
-    Answer, Answers, Group, Join, Joined, Member, NotJoined, Options, Phase, Sender, Synced, Ticket,
+    Answer, Group, Join, Joined, Member, NotJoined, Options, Phase, Responses, Sender, Synced,
+    Ticket,
 };
 use crate::ErrorCode;
 use bytes::{Buf, Bytes};
@@ -74,7 +75,7 @@ impl Member {
     }
 
     /// Answers the waiting requests of a member.
-    fn refuse(&mut self, code: ErrorCode, answers: &mut Answers) {
+    fn refuse(&mut self, code: ErrorCode, answers: &mut Responses) {
         let waiting = [self.joining.take(), self.syncing.take()];
         answers.extend(
             waiting
@@ -111,7 +112,7 @@ impl Group {
         ticket: Ticket,
         now: u64,
         options: &Options,
-        answers: &mut Answers,
+        answers: &mut Responses,
     ) -> Result<(), NotJoined> {
         if !self.fits(&join) {
             return Err(NotJoined::Refused(ErrorCode::InconsistentGroupProtocol));
@@ -163,7 +164,7 @@ impl Group {
         join: Join,
         ticket: Ticket,
         now: u64,
-        answers: &mut Answers,
+        answers: &mut Responses,
     ) -> Result<(), NotJoined> {
         self.check_instance(&join.member_id, join.instance_id.as_deref())
             .map_err(NotJoined::Refused)?;
@@ -202,7 +203,7 @@ impl Group {
         join: Join,
         ticket: Ticket,
         now: u64,
-        answers: &mut Answers,
+        answers: &mut Responses,
     ) {
         let mut old = self.members.remove(old_id).expect("the instance is known");
         old.refuse(ErrorCode::FencedInstanceId, answers);
@@ -251,7 +252,7 @@ impl Group {
         assignments: Vec<(String, Bytes)>,
         ticket: Ticket,
         now: u64,
-        answers: &mut Answers,
+        answers: &mut Responses,
     ) {
         let member = self.members.get_mut(id).expect("the caller checked it");
         match self.phase {
@@ -269,7 +270,7 @@ impl Group {
         }
     }
 
-    fn assign(&mut self, assignments: Vec<(String, Bytes)>, now: u64, answers: &mut Answers) {
+    fn assign(&mut self, assignments: Vec<(String, Bytes)>, now: u64, answers: &mut Responses) {
         debug_assert!(matches!(self.phase, Phase::Assigning { .. }));
         for (id, assignment) in assignments {
             if let Some(member) = self.members.get_mut(&id) {
@@ -292,7 +293,7 @@ impl Group {
         &mut self,
         sender: &Sender,
         now: u64,
-        answers: &mut Answers,
+        answers: &mut Responses,
     ) -> Result<(), ErrorCode> {
         let instance = sender.instance_id.as_deref();
         let id = match sender.member_id.as_str() {
@@ -313,14 +314,19 @@ impl Group {
     }
 
     /// Removes members that were silent too long.
-    pub(super) fn expire(&mut self, now: u64, answers: &mut Answers) {
+    pub(super) fn expire(&mut self, now: u64, answers: &mut Responses) {
         self.invited.retain(|_, until| *until > now);
         let silent = |member: &Member| !member.is_waiting() && member.expires_at <= now;
         self.remove(|_, member| silent(member), now, answers);
     }
 
     /// Removes the chosen members. If there are any, a rebalance follows.
-    fn remove(&mut self, is_gone: impl Fn(&str, &Member) -> bool, now: u64, answers: &mut Answers) {
+    fn remove(
+        &mut self,
+        is_gone: impl Fn(&str, &Member) -> bool,
+        now: u64,
+        answers: &mut Responses,
+    ) {
         let before = self.members.len();
         for (_, mut member) in self
             .members
@@ -334,7 +340,7 @@ impl Group {
     }
 
     /// Begins a rebalance, or continues it.
-    fn rebalance(&mut self, now: u64, initial_delay_ms: u64, answers: &mut Answers) {
+    fn rebalance(&mut self, now: u64, initial_delay_ms: u64, answers: &mut Responses) {
         if self.members.is_empty() {
             self.phase = Phase::Empty;
             self.generation += 1;
@@ -373,7 +379,7 @@ impl Group {
     }
 
     /// Ends a phase that is complete or has timed out.
-    pub(super) fn progress(&mut self, now: u64, answers: &mut Answers) {
+    pub(super) fn progress(&mut self, now: u64, answers: &mut Responses) {
         match self.phase {
             Phase::Joining { not_before, until }
                 if now >= until || (now >= not_before && self.have_all_joined()) =>
@@ -391,7 +397,7 @@ impl Group {
         self.invited.is_empty() && self.members.values().all(|member| member.joining.is_some())
     }
 
-    fn begin_generation(&mut self, now: u64, answers: &mut Answers) {
+    fn begin_generation(&mut self, now: u64, answers: &mut Responses) {
         // Static members may be restarting. They stay until their session ends.
         self.members
             .retain(|_, member| member.joining.is_some() || member.instance_id.is_some());

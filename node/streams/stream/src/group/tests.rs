@@ -32,7 +32,7 @@ fn sender(id: &str, instance: Option<&str>, generation: i32) -> Sender {
     }
 }
 
-fn joined(answers: &Answers, ticket: Ticket) -> Joined {
+fn joined(answers: &Responses, ticket: Ticket) -> Joined {
     let found = answers.iter().find(|(answered, _)| *answered == ticket);
     match found {
         Some((_, Answer::Joined(joined))) => joined.clone(),
@@ -40,7 +40,7 @@ fn joined(answers: &Answers, ticket: Ticket) -> Joined {
     }
 }
 
-fn assignment(answers: &Answers, ticket: Ticket) -> Bytes {
+fn assignment(answers: &Responses, ticket: Ticket) -> Bytes {
     let found = answers.iter().find(|(answered, _)| *answered == ticket);
     match found {
         Some((_, Answer::Synced(synced))) => synced.assignment.clone(),
@@ -222,7 +222,7 @@ fn every_request_gets_one_answer() {
                 if groups.heartbeat(&from, now).is_ok() {
                     assert!(!from.member_id.is_empty());
                 }
-                Answers::new()
+                Responses::new()
             }
         };
         answers.extend(groups.tick(now));

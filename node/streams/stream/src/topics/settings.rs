@@ -401,7 +401,7 @@ impl SettingInfo {
             .map_or(self.default, String::as_str)
     }
 
-    pub fn is_obeyed(&self) -> bool {
+    pub fn has_effect(&self) -> bool {
         self.read.is_some()
     }
 }

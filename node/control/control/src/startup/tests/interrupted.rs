@@ -3,7 +3,7 @@
 use super::*;
 use host::datadir::entry_names;
 use host::datadir::faults::Fault;
-use host::groups::log::{NotOpened, open_as};
+use host::groups::log::{OpenLogError, open_as};
 use std::collections::BTreeMap;
 
 const FAULTS: [Fault; 4] = [
@@ -134,7 +134,7 @@ fn a_member_whose_log_is_moved_back_misses_the_log_of_its_partitions() {
     flip_log(&dir.dirs);
     let old = me(dir.start_as_member());
     let groups = open_as(&dir.dirs, old, &[]);
-    assert!(matches!(groups, Err(NotOpened::Lost(_))));
+    assert!(matches!(groups, Err(OpenLogError::Lost(_))));
 }
 
 /// Joins after the log was misplaced, with a fault in the first attempt to move the partitions.
@@ -189,7 +189,7 @@ fn a_member_that_returns_after_a_join_misses_the_log_of_its_partitions_until_tha
     dir.remove("wal");
     fs::rename(elsewhere, &dir.dirs.wal).unwrap();
     let old = dir.start_as_member();
-    let is_lost = |who| matches!(open_as(&dir.dirs, me(who), &[]), Err(NotOpened::Lost(_)));
+    let is_lost = |who| matches!(open_as(&dir.dirs, me(who), &[]), Err(OpenLogError::Lost(_)));
     assert!(is_lost(old) && is_lost(old));
     assert!(!is_lost(new), "its log stays");
 
@@ -303,7 +303,7 @@ fn a_member_that_lost_its_identity_file_misses_the_volume_of_its_partitions() {
     make_identity_unreadable(&dir);
     dir.remove("groups/log");
     let opened = open_as(&dir.dirs.clone(), me(dir.start_as_member()), &[]);
-    assert!(matches!(opened, Err(NotOpened::Lost(_))));
+    assert!(matches!(opened, Err(OpenLogError::Lost(_))));
 }
 
 #[test]

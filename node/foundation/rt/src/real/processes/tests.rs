@@ -50,7 +50,7 @@ async fn the_first_process_with_a_marker_is_the_started_one() {
 async fn a_tied_process_in_its_own_session_receives_signals() {
     let processes = OsProcesses::new(Duration::ZERO, false);
     let mut command = marked(&["setsid", "sleep", "100"], "");
-    command.kill_with = KillWith::Program;
+    command.kill_with = KillTrigger::Program;
     let process = processes.start(command).await.unwrap();
     while Stat::of(process.pid).unwrap().unwrap().group != process.pid {
         tokio::time::sleep(Duration::from_millis(1)).await;

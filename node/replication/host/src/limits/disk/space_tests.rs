@@ -56,7 +56,7 @@ impl Node {
             security: Security {
                 tls: tls::Tls::new(env.clock.clone(), Arc::new(|_: &identity::Peer| false)),
                 requires_certificates: watch::channel(None).1,
-                issuer: Arc::new(transport::security::NoJoins),
+                issuer: Arc::new(transport::security::RejectJoins),
             },
             inbound: mpsc::channel(1).0,
             advertise: transport::Addresses::default(),
@@ -65,9 +65,9 @@ impl Node {
         let (wal, _) = wal::Wal::open(&dirs.wal, wal_options(&knobs)).unwrap();
         let thread = env.io_threads.open("wal");
         let writer = LogWriter::new(wal, thread.clone(), thread, env.clock.clone());
-        let keeper = SpaceKeeper::default();
-        store.set_keeper(&keeper);
-        let disk = DiskState::new(clock.now(), keeper, Volumes::find(&dirs).unwrap());
+        let reclaimer = SpaceReclaimer::default();
+        store.set_reclaimer(&reclaimer);
+        let disk = DiskState::new(clock.now(), reclaimer, Volumes::find(&dirs).unwrap());
         let shared = Shared::new(Setup {
             tasks: env.tasks(),
             env,

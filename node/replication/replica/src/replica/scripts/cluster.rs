@@ -486,7 +486,7 @@ fn a_follower_without_state_is_no_copy_until_it_has_a_snapshot() {
         commands
             .iter()
             .for_each(|command| drop(cluster.run(command)));
-        cluster.nodes[&1].replica.has_other_copy(cluster.now)
+        cluster.nodes[&1].replica.has_other_replica(cluster.now)
     };
     assert!(has_copy_after(&["group 1 2", "idle 100"]));
     assert!(!has_copy_after(&["lose-state 2 1000", "idle 100"]));

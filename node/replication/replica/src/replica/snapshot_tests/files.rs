@@ -139,7 +139,10 @@ fn the_only_file_is_replaced_after_damage_even_if_the_first_attempt_fails() {
         let index = Index(7);
         on_disk(&mut replica, Input::SnapshotVerified { index, is_damaged });
     }
-    on_disk(&mut replica, Input::SnapshotTaken(Err(NotTaken::Failed)));
+    on_disk(
+        &mut replica,
+        Input::SnapshotTaken(Err(TakeSnapshotError::Failed)),
+    );
     let position = (Index(7), Term(1));
     let freezes_after = |replica: &mut Replica<Position<false>>, seconds| {
         let applied = Applied {

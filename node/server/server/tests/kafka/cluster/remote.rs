@@ -5,7 +5,7 @@ use crate::store::{MemoryStore, Mode};
 use api_types::operations::{CreateTopic, DeleteTopic, ReadBackupRecords, SetTopic, ShowTopic};
 use api_types::params::{BACKUP_OFFSET, PARTITION, TOPIC};
 use api_types::streams::{RemoteInfo, SettingsRequest, TopicRequest};
-use kafka::broker::{Broker, Shape};
+use kafka::broker::{Broker, TopicLayout};
 use std::sync::Arc;
 use stream::offsets::TopicPartition;
 use stream::topics::TopicId;
@@ -290,7 +290,7 @@ async fn many_remote_partitions_do_not_delay_a_local_one() {
     let node = Node::start_with_remote(config, small_log(), Some(store.clone())).await;
     node.wait_for_brokers(1).await;
     let (broker, clock) = (node.running.broker.as_ref().unwrap(), &node.env.clock);
-    let shape = Shape {
+    let shape = TopicLayout {
         partitions: Some(REMOTE as usize + 1),
         replicas: None,
     };

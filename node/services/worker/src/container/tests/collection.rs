@@ -10,7 +10,7 @@ impl TestWorker {
     }
 
     /// Returns when the files are deleted.
-    pub(super) fn prune(&self, needs: &[(&str, Need)]) {
+    pub(super) fn prune(&self, needs: &[(&str, ImagePriority)]) {
         let uses = needs.iter().map(|(image, need)| ImageUse {
             image: (*image).to_owned(),
             secret: None,
@@ -51,9 +51,9 @@ async fn versions_share_layers_and_a_prune_keeps_the_needed_ones_whole() {
     );
     fs::create_dir_all(worker.path("images/layers/tmp-crashed/rootfs")).unwrap();
     worker.prune(&[
-        ("h/app:2", Need::Standby),
-        ("h/app:3", Need::Rollback),
-        ("h/app:4", Need::Current),
+        ("h/app:2", ImagePriority::Standby),
+        ("h/app:3", ImagePriority::Rollback),
+        ("h/app:4", ImagePriority::Current),
     ]);
     assert_eq!(counts(), [4, 3, 0]);
     let mut images = worker.executor.images().await.unwrap().images;
@@ -73,7 +73,7 @@ async fn versions_share_layers_and_a_prune_keeps_the_needed_ones_whole() {
 async fn without_room_a_pull_fails_and_a_stored_image_still_starts() {
     let mut worker = TestWorker::new();
     worker.pull_version("1").await.unwrap();
-    worker.prune(&[("h/app:1", Need::Standby)]);
+    worker.prune(&[("h/app:1", ImagePriority::Standby)]);
     worker.executor.store.collector.reserve_bytes = Some(1 << 60);
     let why = worker.pull_version("2").await.unwrap_err().message;
     assert!(why.contains("must stay free"), "{why}");
@@ -138,7 +138,7 @@ async fn an_image_of_version_0_1_stays_usable_until_it_is_collected() {
         files::make_parent(&file).unwrap();
         fs::write(file, bytes).unwrap();
     }
-    worker.prune(&[("h/old:1", Need::Rollback)]);
+    worker.prune(&[("h/old:1", ImagePriority::Rollback)]);
     worker.prepare("h/old:1").await.unwrap();
     assert_eq!(worker.read("9/bundle/rootfs/a"), "1");
     worker.prune(&[]);
