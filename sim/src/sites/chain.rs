@@ -73,7 +73,7 @@ impl Chain {
         pair.measure("follower_lag_ms", Duration::from_millis(lag_ms));
         self.show_status(pair).await;
         for (line, reason) in [
-            ("site failover --accept-loss --to", "cannot take over"),
+            ("site failover --accept-loss --to", "cannot be promoted"),
             ("site remove --yes --context", "second primary"),
         ] {
             let refused = pair.expect_refusal(&format!("{line} {NAME}"), reason).await;

@@ -73,7 +73,7 @@ pub fn workers_behind(cluster: &ClusterState, level: u32) -> Vec<String> {
 /// Says which nodes do not read `level`.
 pub fn behind_message(level: u32, nodes: &[String]) -> String {
     format!(
-        "not all nodes read feature level {level}: {}",
+        "not all nodes support feature level {level}: {}",
         nodes.join(", ")
     )
 }
@@ -107,7 +107,7 @@ impl Batch<'_> {
     pub(super) fn raise_level(&mut self, raise: &RaiseLevel) -> Result<Done, Abort> {
         let (before, level) = (self.meta.level(), raise.level);
         if level < before {
-            let message = format!("the feature level is {before}: it never goes down");
+            let message = format!("the feature level is {before} and cannot be lowered");
             return Err(refuse(Refusal::Conflict, message));
         }
         if raise.conf_index != self.meta.conf_index {

@@ -358,7 +358,8 @@ pub struct LeaseDone {
 pub struct Refused {
     #[prost(enumeration = "Refusal", tag = "1")]
     pub reason: i32,
-    /// One sentence for people.
+    /// Sessions store this text in the replicated state, so rewording the refusal of a key or lease
+    /// command needs a new feature level.
     #[prost(string, tag = "2")]
     pub message: String,
     /// The current record, if a condition on it failed.

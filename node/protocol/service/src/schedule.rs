@@ -86,7 +86,7 @@ impl Spec {
         }
         if self.restart.condition == RestartCondition::Always {
             faults.push(
-                "`schedule` needs tasks that end: set `restart.condition` to never or on-failure"
+                "`schedule` needs tasks that exit: set `restart.condition` to never or on-failure"
                     .to_owned(),
             );
         }

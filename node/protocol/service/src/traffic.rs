@@ -105,7 +105,7 @@ impl Traffic {
             fault("`traffic.timeouts.queue_ms` needs a queue: set `traffic.waiting_max`");
         }
         if self.retry.is_some() && routes.is_empty() {
-            fault("`traffic.retry` needs a route: only HTTP requests can be repeated");
+            fault("`traffic.retry` needs a route: only HTTP requests can be retried");
         }
         if self.shed.is_some() && self.connections_max == 0 && self.rate_max == 0 {
             fault("`traffic.shed` needs a limit: set `traffic.connections_max` or `rate_max`");

@@ -486,7 +486,7 @@ impl Streams {
                 *count += 1;
                 if *count >= replica.quorum && !self.partitions.contains_key(&replica.group) {
                     let message = format!(
-                        "topic {name} is still being removed: the removed manager {node} could acknowledge records for it until its lease ends. Try again in a minute"
+                        "topic {name} is still being removed: the removed manager {node} could acknowledge records for it until its lease expires. Try again in a minute"
                     );
                     return refuse(ErrorCode::LeaderNotAvailable, message);
                 }
@@ -501,7 +501,7 @@ impl Streams {
         match (total as usize).checked_sub(now) {
             None | Some(0) => refuse(
                 ErrorCode::InvalidPartitions,
-                format!("topic {name} has {now} partitions; their number can only grow"),
+                format!("topic {name} has {now} partitions; the partition count can only increase"),
             ),
             Some(more) => self.check_count(u32::try_from(more).unwrap_or(u32::MAX)),
         }

@@ -21,7 +21,7 @@ pub const PRODUCER_MARGIN: i64 = 1_000_000_000;
 pub fn check_patterns(patterns: &[String]) -> Result<(), String> {
     if patterns.len() > PATTERNS_MAX {
         return Err(format!(
-            "a pair has at most {PATTERNS_MAX} patterns of topics: use one such as `orders.*`"
+            "a pair has at most {PATTERNS_MAX} topic patterns: use one such as `orders.*`"
         ));
     }
     let is_valid = |pattern: &&String| {
@@ -31,7 +31,7 @@ pub fn check_patterns(patterns: &[String]) -> Result<(), String> {
     match patterns.iter().find(|pattern| !is_valid(pattern)) {
         None => Ok(()),
         Some(pattern) => Err(format!(
-            "`{}` is no pattern of topics: use a name, or the beginning of names and a `*`",
+            "`{}` is not a topic pattern: use a name, or a prefix followed by `*`",
             pattern.escape_debug()
         )),
     }

@@ -124,7 +124,7 @@ fn a_name_is_free_when_no_majority_of_an_old_partition_is_left() {
     assert!(run(&mut streams, &create("b", 1, 1)).is_err());
     run(&mut streams, &Command::BrokerRemove { node: only }).unwrap();
     let refused = run(&mut streams, &create("b", 1, 1)).unwrap_err();
-    assert!(refused.contains("until its lease ends"), "{refused}");
+    assert!(refused.contains("until its lease expires"), "{refused}");
     run(&mut streams, &Command::BrokerForget { node: only }).unwrap();
     run(&mut streams, &create("b", 1, 1)).unwrap();
     let mut brokers = streams.brokers.values();
@@ -314,7 +314,7 @@ fn a_refused_command_about_topics_changes_nothing() {
         (create("a/b", 1, 1), "invalid topic name"),
         (create(OFFSETS, 1, 1), "reserved"),
         (create("b", 1, 4), "3 brokers"),
-        (grow(2), "can only grow"),
+        (grow(2), "can only increase"),
         (set("cleanup.policy", "archive"), "is invalid"),
         (set("retention.days", "7"), "there is no setting"),
         (

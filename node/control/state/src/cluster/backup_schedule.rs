@@ -96,7 +96,10 @@ impl ClusterState {
             }
             BackupChange::Start { term, node, now_ms } => {
                 if *term != at.term || self.backup_status.running().is_some() {
-                    return refuse(Refusal::Conflict, "another manager runs the backups");
+                    return refuse(
+                        Refusal::Conflict,
+                        "another manager is already running backups",
+                    );
                 }
                 let status = self.backup_status_mut();
                 status.is_requested = false;
@@ -210,7 +213,10 @@ impl ClusterState {
         let is_own = lock.is_some_and(|lock| lock.holder == holder);
         let is_free = lock.is_none_or(|lock| now_ms.abs_diff(lock.renewed_ms) > LOCK_TTL_MS);
         if !(is_own || is_free && step == LockStep::Acquire) {
-            return refuse(Refusal::Conflict, "another backup runs the backup commands");
+            return refuse(
+                Refusal::Conflict,
+                "another backup is already running the backup commands",
+            );
         }
         let renewed = CommandLock {
             holder,

@@ -27,13 +27,13 @@ pub(super) fn check(site: &Site, change: &SiteChange, at: EntryContext) -> Resul
         }
         _ if !site.is_follower => return Ok(()),
         SiteChange::StartPromotion(_) | SiteChange::StartAutomaticPromotion => format!(
-            "site {name} is a follower, and cannot take over: fail over to the standby of the pair"
+            "site {name} is a follower and cannot be promoted: fail over to the standby of the pair"
         ),
         SiteChange::Remove if site.state.role == SiteRole::Fenced => format!(
-            "site {name} has changes that a failover has lost, and would be a second primary: run `site rejoin` first"
+            "site {name} has writes that were lost in a failover, and would become a second primary: run `site rejoin` first"
         ),
         SiteChange::Remove if has_contact => format!(
-            "site {name} has heard from site {peer} within the last minute, and would be a second primary: remove it only if both sites of the pair are lost"
+            "site {name} was in contact with site {peer} within the last minute, and would become a second primary: remove it only if both sites of the pair are lost"
         ),
         _ => return Ok(()),
     };

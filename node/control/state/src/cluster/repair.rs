@@ -95,7 +95,7 @@ impl ClusterState {
         let settings = self.repair.settings.as_ref();
         let Some(settings) = settings.filter(|settings| settings.spares.contains(&repair.spare))
         else {
-            return refuse(Refusal::Conflict, "this manager is no spare any more");
+            return refuse(Refusal::Conflict, "this manager is no longer a spare");
         };
         if self.repair.is_paused(at.time_ms) {
             return refuse(Refusal::Conflict, "the last repair is too recent");
@@ -160,7 +160,7 @@ mod tests {
         };
         let cancel = RepairChange::Cancel("it responds".to_owned());
         for (time_ms, command, refusal) in [
-            (0, record(2, start(4)), "no spare"),
+            (0, record(2, start(4)), "no longer a spare"),
             (0, set(9_999), "at least 10 s"),
             (0, set(10_000), ""),
             (0, record(1, start(4)), "leader has changed"),
@@ -170,7 +170,7 @@ mod tests {
             (0, record(2, start(4)), ""),
             (100, record(2, RepairChange::Complete { kept: None }), ""),
             (599, record(2, start(5)), "too recent"),
-            (600, record(2, start(4)), "no spare"),
+            (600, record(2, start(4)), "no longer a spare"),
             (600, record(2, start(5)), ""),
         ] {
             let found = apply(time_ms, command.clone()).err().unwrap_or_default();

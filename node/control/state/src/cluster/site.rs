@@ -201,7 +201,7 @@ impl ClusterState {
             keys.count > 0 || has_secrets || self.fleet.view.services.values().next().is_some();
         if has_data && !pairing.is_primary && !pairing.discard {
             let message = format!(
-                "site {} has keys, services or secrets, which a standby loses: add --discard to replace them",
+                "site {} has keys, services or secrets, which it would lose as a standby: add --discard to replace them",
                 pairing.name
             );
             return refuse(Refusal::Conflict, message);
@@ -275,7 +275,8 @@ impl ClusterState {
             return refuse(Refusal::Conflict, message);
         }
         if site.promotion.is_some_and(|running| running != promotion) {
-            let message = format!("a failover to site {name} is in progress: wait for its end");
+            let message =
+                format!("a failover to site {name} is in progress: wait for it to finish");
             return refuse(Refusal::Conflict, message);
         }
         let mut services = self.fleet.view.services.values();
@@ -283,7 +284,7 @@ impl ClusterState {
             services.find(|service| !service.removing && !service.current.spec.volumes.is_empty());
         if let Some(service) = stateful.filter(|_| !promotion.accept_local_volumes) {
             let message = format!(
-                "service {} has volumes, whose data is not copied: on site {name} they are empty or old; add --accept-local-volumes",
+                "service {} has volumes, which are not replicated between sites: on site {name} they are empty or stale; add --accept-local-volumes",
                 service.current.spec.name
             );
             return refuse(Refusal::Conflict, message);

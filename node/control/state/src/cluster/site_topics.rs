@@ -128,8 +128,8 @@ impl ClusterState {
             }
             Command::TopicRebuild { name } if matches(&site.topics.patterns, name) => {
                 let message = format!(
-                    "the sites share topic {name}, and their copies would diverge: use the copy of \
-                     the other site, or stop following the topic first"
+                    "the sites share topic {name}, and their replicas would diverge: use the \
+                     other site's replica, or stop following the topic first"
                 );
                 return refuse(Refusal::Invalid, message);
             }
@@ -162,7 +162,7 @@ impl ClusterState {
         match self.newly_followed(followed, pairing).first() {
             Some(topic) if !pairing.discard => {
                 let message = format!(
-                    "site {} has a topic {topic}, which a standby loses: add --discard to replace it",
+                    "site {} has a topic {topic}, which it would lose as a standby: add --discard to replace it",
                     pairing.name
                 );
                 refuse(Refusal::Conflict, message)

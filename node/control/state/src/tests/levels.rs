@@ -88,7 +88,7 @@ fn the_level_is_raised_once_and_never_lowered() {
     let again = state.op(Op::RaiseLevel(raise(NEXT)));
     assert_eq!(again.done, done(NEXT, NEXT));
     let lower = state.op(Op::RaiseLevel(raise(MAX)));
-    assert!(message(&lower).contains("never goes down"));
+    assert!(message(&lower).contains("cannot be lowered"));
     assert_eq!(level_of(&state), NEXT);
 }
 

@@ -130,7 +130,7 @@ impl Access {
         let is_current = self.keyring.id == rotation.previous.id
             && current == replaced.map(|previous| &previous.root);
         if self.keyring.id == 0 || !is_current {
-            return refuse(Refusal::Conflict, "the keys have changed meanwhile");
+            return refuse(Refusal::Conflict, "the keys were changed concurrently");
         }
         let keyring = Arc::make_mut(&mut self.keyring);
         keyring.id = at.index;

@@ -113,11 +113,10 @@ impl Access {
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
         if self.usable_ca().is_some() {
-            return refuse(Refusal::Conflict, "the cluster already has an authority");
+            return refuse(Refusal::Conflict, "the cluster already has a CA");
         }
         if authority.data_key != self.keyring.id || self.keyring.id == 0 {
-            let message =
-                "the authority was encrypted with a key that is not the cluster's data key";
+            let message = "the CA was encrypted with a key that is not the cluster's data key";
             return refuse(Refusal::Conflict, message);
         }
         let fingerprint = authority.record.root.fingerprint();
@@ -197,7 +196,7 @@ impl Access {
         let has_all_permissions = key.grants.check_includes(&Grants::all()).is_ok();
         if is_required && has_all_permissions && !self.has_administrator(Some(id), at.time_ms) {
             let message = format!(
-                "nobody could administer the cluster without API key {id}: rotate it, or first create another one with all rights"
+                "nobody could administer the cluster without API key {id}: rotate it, or first create another one with all permissions"
             );
             return refuse(Refusal::Conflict, message);
         }

@@ -35,7 +35,7 @@ impl Access {
         }
         if ttl_ms == 0 || ttl_ms > TTL_MS_MAX {
             let message = format!(
-                "the lifetime of a token must be 1 ms to 366 days ({TTL_MS_MAX} ms), not {ttl_ms} ms"
+                "the TTL of a token must be 1 ms to 366 days ({TTL_MS_MAX} ms), not {ttl_ms} ms"
             );
             return refuse(Refusal::Invalid, message);
         }

@@ -430,7 +430,10 @@ impl Broker for FakeBroker {
     ) -> Pending<'a, (), Refusal> {
         let grown = self.change_topic(name, |topic| {
             if partitions <= topic.partitions.len() {
-                return refuse(ErrorCode::InvalidPartitions, "their number can only grow");
+                return refuse(
+                    ErrorCode::InvalidPartitions,
+                    "the partition count can only increase",
+                );
             }
             topic.partitions.resize(partitions, Vec::new());
             Ok(())

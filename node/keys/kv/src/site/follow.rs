@@ -85,7 +85,7 @@ impl Batch<'_, '_> {
         if batch.from != self.meta.cursor() || phase == Phase::Discarding {
             return Err(refuse(
                 Refusal::Conflict,
-                "the changes do not continue the standby's",
+                "the changes do not start at the standby's position",
             ));
         }
         if !is_well_formed(batch) {

@@ -99,12 +99,14 @@ impl Batch<'_, '_> {
         let site = self.meta.site.clone().unwrap_or_default();
         let conflict = |message: &str| Err(refuse(Refusal::Conflict, message));
         if site.version != 0 || site.follows {
-            return conflict("this cluster is one of two sites: import first, and pair them then");
+            return conflict("this cluster is paired with another site: import before pairing");
         }
         let own = site.import.filter(|import| import.id == command.id);
         match (command.action(), site.phase(), own) {
             (ImportAction::Continue, Phase::Idle | Phase::Copying, _) => Ok(()),
-            (ImportAction::Continue, _, _) => Err(refuse(Refusal::Precondition, "work is left")),
+            (ImportAction::Continue, _, _) => {
+                Err(refuse(Refusal::Precondition, "the import has pending work"))
+            }
             (ImportAction::Start | ImportAction::Cancel, Phase::Clearing | Phase::Moving, _) => {
                 conflict("an import is being installed: run `seaworthy kv import` to complete it")
             }
@@ -142,7 +144,7 @@ impl Batch<'_, '_> {
                 Ok(())
             }
             (ImportAction::Stage | ImportAction::Install, _, _) => {
-                conflict("this import has ended, or another one has replaced it")
+                conflict("this import has finished or was replaced by another")
             }
         }
     }

@@ -46,7 +46,7 @@ impl Batch<'_, '_> {
         }
         let site = self.site_meta();
         if site.seed_until_ms == 0 || site.seed_revision != page.revision {
-            let message = "this seed has ended: run `site seed` again";
+            let message = "this seed is no longer active: run `site seed` again";
             return Err(refuse(Refusal::Conflict, message));
         }
         let last = page.keys.last().map(|key| &key.kv.key);

@@ -295,7 +295,7 @@ impl Host {
             state_bytes: found.state,
             marked,
             log_bytes,
-            is_failing: found.spare() < least,
+            is_short: found.spare() < least,
         }
     }
 

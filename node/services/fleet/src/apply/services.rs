@@ -153,10 +153,10 @@ impl Fleet {
                 format!("there is no service `{}`", name.escape_debug())
             }
             (PutCondition::Version { id, .. }, Some((other, _))) if other != id => format!(
-                "service {name} was removed and created again in the meantime; read it again and retry"
+                "service {name} was concurrently removed and recreated; read it again and retry"
             ),
             (PutCondition::Version { version: seen, .. }, Some((_, version))) => format!(
-                "service {name} has version {version}, not {seen}: it was changed in the meantime; read it again and retry"
+                "service {name} has version {version}, not {seen}: it was changed concurrently; read it again and retry"
             ),
         };
         refuse(Refusal::Precondition, message)
@@ -182,7 +182,7 @@ impl Fleet {
             return refuse(Refusal::Invalid, message);
         }
         if replicas > REPLICAS_MAX {
-            let message = format!("{replicas} replicas are too many: at most {REPLICAS_MAX}");
+            let message = format!("too many replicas ({replicas}): at most {REPLICAS_MAX}");
             return refuse(Refusal::Invalid, message);
         }
         let id = service.id;
@@ -209,8 +209,8 @@ impl Fleet {
             self.check_ports(&target.spec)?;
         } else {
             let reason = match service.rollout.phase {
-                Phase::RollingBack => "is already returning to its previous version",
-                Phase::RolledBack => "has already returned to its previous version",
+                Phase::RollingBack => "is already rolling back to its previous version",
+                Phase::RolledBack => "was already rolled back to its previous version",
                 _ => "has no previous version to roll back to",
             };
             let message = format!("service {name} {reason}: to change it, update it");
@@ -405,14 +405,14 @@ fn check_ramp(service: &Service, spec: &Spec) -> Result<(), Refused> {
     let mut targets = spec.port_targets().into_iter();
     if let Some(target) = targets.find(|target| !known.contains(target)) {
         let message = format!(
-            "the old tasks of service {name} do not have the port {target}, so a ramp cannot divide its calls: make this update without `update.ramp` (`--ramp off`)"
+            "the old tasks of service {name} do not have the port {target}, so a ramp cannot split its traffic: make this update without `update.ramp` (`--ramp off`)"
         );
         return refuse(Refusal::Conflict, message);
     }
     let is_same_rollout = next.current.template_version == service.current.template_version;
     if is_same_rollout && service.current.spec.update.ramp.is_none() {
         let message = format!(
-            "the rollout of service {name} has begun without a ramp: add the ramp after its end, or with the next version"
+            "the rollout of service {name} started without a ramp: add the ramp after it completes, or with the next version"
         );
         return refuse(Refusal::Conflict, message);
     }

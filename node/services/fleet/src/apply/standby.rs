@@ -71,7 +71,7 @@ impl Fleet {
         if data.key != keyring.id {
             return refuse(
                 Refusal::Conflict,
-                "the data key has changed meanwhile: try again",
+                "the data key was changed concurrently: try again",
             );
         }
         let old = self.secrets.get(name);

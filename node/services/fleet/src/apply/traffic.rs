@@ -29,7 +29,7 @@ impl Fleet {
         }
         let service = self.present_service(name)?;
         if percent < 100 && !service.current.spec.is_reachable() {
-            let message = format!("service {name} has no port, so no proxy forwards calls to it");
+            let message = format!("service {name} has no port, so no proxy forwards traffic to it");
             return refuse(Refusal::Conflict, message);
         }
         let (id, before) = (service.id, service.admitted);
@@ -53,7 +53,7 @@ impl Fleet {
         let (id, ramp) = (service.id, service.ramp_settings());
         let Some(share) = service.admitted else {
             let message = format!(
-                "no operator has limited the calls of service {name}: a gradual resume follows `service traffic stop` or `set`"
+                "the traffic of service {name} is not limited: a gradual resume follows `service traffic stop` or `set`"
             );
             return refuse(Refusal::Conflict, message);
         };
@@ -163,7 +163,7 @@ impl Fleet {
             spec.class == Class::Critical && spec.is_reachable() && !service.removing
         };
         if level == DegradationLevel::Emergency && !self.view.services.values().any(is_critical) {
-            let message = "no service with a port has the class critical, so this level would refuse all calls: first run `seaworthy service update NAME --class critical` for those that must go on";
+            let message = "no service with a port has the class critical, so this level would reject all requests: first run `seaworthy service update NAME --class critical` for those that must stay available";
             return refuse(Refusal::Conflict, message);
         }
         Arc::make_mut(&mut self.switches).level = level;

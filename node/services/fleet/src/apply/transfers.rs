@@ -222,7 +222,7 @@ impl Fleet {
         };
         if has_files && !replace {
             return conflict(format!(
-                "volume {name} has been used: to delete its files, add --replace"
+                "volume {name} may contain data: to delete its files, add --replace"
             ));
         }
         let joined = self.joined_volumes(name);
@@ -321,7 +321,7 @@ impl Fleet {
     ) -> Result<CommandResult, Refused> {
         let volumes = self.transferred(copy);
         if volumes.is_empty() {
-            return conflict("the move or import has ended".to_owned());
+            return conflict("the move or import is no longer in progress".to_owned());
         }
         let reason: String = reason.chars().take(REASON_CHARS_MAX).collect();
         for (volume, transfer) in volumes {
@@ -446,7 +446,8 @@ impl Fleet {
             let (spec, name) = (&service.current.spec, &service.current.spec.name);
             if spec.mode == Mode::Global && mount.per_replica {
                 let is_own = volume_slot(&volume.name) == Some(worker.id.0);
-                return (!is_own).then(|| format!("service {name} has its own on each worker"));
+                return (!is_own)
+                    .then(|| format!("service {name} has a separate volume on each worker"));
             }
             let reason = Requirements::new(service.id, spec)
                 .matches_constraints(worker)

@@ -408,7 +408,7 @@ pub(super) fn check_labels<'a>(
         }
     }
     if count > LABELS_MAX {
-        let message = format!("{count} labels are too many: at most {LABELS_MAX}");
+        let message = format!("too many labels ({count}): at most {LABELS_MAX}");
         return refuse(Refusal::Invalid, message);
     }
     Ok(())

@@ -320,7 +320,7 @@ fn rollout_waits_while_its_task_restarts_and_cannot_be_rolled_back_twice() {
     assert!(test.task(1).is_available());
     let refused = test.refused(
         roll_back("web"),
-        "has already returned to its previous version",
+        "was already rolled back to its previous version",
     );
     assert_eq!(refused, Refusal::Conflict);
 }

@@ -134,7 +134,7 @@ fn token_expires_or_is_revoked() {
     };
     assert_eq!(expires_ms, test.now_ms + 100);
     assert_eq!(test.refused(make('b', 100), "already"), Refusal::Conflict);
-    assert_eq!(test.refused(make('b', 0), "lifetime"), Refusal::Invalid);
+    assert_eq!(test.refused(make('b', 0), "TTL"), Refusal::Invalid);
     assert_eq!(test.refused(make('g', 1), "SHA-256"), Refusal::Invalid);
     test.now_ms += 1_000;
     let mut registration = test.registration_of("w1");

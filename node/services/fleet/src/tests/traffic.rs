@@ -111,7 +111,7 @@ fn a_paused_ramp_holds_its_step_again() {
 #[test]
 fn a_stop_outlasts_updates_and_a_gradual_resume_takes_all_steps() {
     let mut test = ramping(OnFailure::Rollback);
-    test.refused(resume(), "no operator has limited");
+    test.refused(resume(), "is not limited");
     test.refused(admit(101), "0 to 100");
     test.apply_ok(admit(0));
     let name = "web".to_owned();
@@ -182,5 +182,5 @@ fn a_ramp_that_could_not_divide_the_calls_is_refused() {
     spec.command.push("2".to_owned());
     test.apply_ok(put(&spec));
     spec.update.ramp = Some(Default::default());
-    test.refused(put(&spec), "has begun without a ramp");
+    test.refused(put(&spec), "started without a ramp");
 }

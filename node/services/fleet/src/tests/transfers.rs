@@ -63,7 +63,7 @@ fn joined_volumes_move_between_two_tasks() {
             copy: COPY,
             reason: String::new(),
         },
-        "has ended",
+        "no longer in progress",
     );
     assert_eq!(discarded(&test), ["data.1"]);
 }

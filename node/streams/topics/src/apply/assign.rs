@@ -20,7 +20,7 @@ impl Streams {
         for (group, replicas) in assignments {
             let partition = self.partitions.get(group).filter(|_| seen.insert(group));
             let Some(partition) = partition.filter(|partition| partition.topic == name) else {
-                let message = format!("topic {name} has other partitions now");
+                let message = format!("the partitions of topic {name} have changed");
                 return refuse(ErrorCode::UnknownTopicOrPartition, message);
             };
             self.check_brokers(replicas)?;

@@ -18,7 +18,7 @@ impl Streams {
         at: EntryContext,
     ) -> Result<(), Refused> {
         let Some(broker) = self.brokers.get(&node) else {
-            let message = format!("manager {node} is no broker: it serves no Kafka clients");
+            let message = format!("manager {node} is not a broker: it has no Kafka listener");
             return refuse(Refusal::NotFound, message);
         };
         if broker.is_drained == is_drained {

@@ -39,8 +39,9 @@ impl Streams {
         let old = old.unwrap_or_default();
         let mut replaced = numbers.clone().map_while(|number| old.get(number as usize));
         if replaced.any(|group| group.0 > restore.last_group) {
-            let message =
-                format!("topic {name} has just got other partitions: inspect it, and try again");
+            let message = format!(
+                "the partitions of topic {name} were just replaced: inspect it, and try again"
+            );
             return refuse(Refusal::Conflict, message);
         }
         let brokers = u32::try_from(self.undrained()).unwrap_or(u32::MAX);

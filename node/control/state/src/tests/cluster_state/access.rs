@@ -46,7 +46,7 @@ fn cluster_has_one_authority_per_data_key() {
     test.apply_ok(create(1, data_key));
     assert_eq!(test.event_kinds(), ["authority.created"]);
     assert!(test.cluster.access.usable_ca().is_some());
-    test.refused(create(2, data_key), "already has an authority");
+    test.refused(create(2, data_key), "already has a CA");
 
     // Restored without the data key: the managers need another CA for their certificates.
     let mut restored = test.cluster.clone();
@@ -139,7 +139,7 @@ fn keys_are_replaced_while_secrets_and_certificates_are_in_use() {
     });
     test.apply_ok(crate::ControlCommand::PreviousKeyDrop { id: first });
     assert!(!test.cluster.access.keyring.can_open(first));
-    test.refused(rotate, "have changed");
+    test.refused(rotate, "changed concurrently");
     test.apply_ok(Command::AuthorityRetire);
     assert_eq!(test.last_event().kind, "authority.retired");
     assert!(test.cluster.access.usable_ca().unwrap().previous.is_none());
