@@ -17,7 +17,7 @@ impl PlantedBug {
 pub(super) static ACCESS_BUGS: [Bug; 4] = [
     Bug {
         name: "required-only-warns",
-        description: "the mode `required` logs requests without rights, but allows them",
+        description: "the mode `required` logs requests without permissions, but allows them",
         injected_how: "access: the mode is set to `warn`",
         injection: Injection::Access(AccessBug::RequiredIsWarn),
         scenarios: &["lost-identity"],
