@@ -289,7 +289,7 @@ impl Run {
             let waiting = pin!(self.until("the last read", |_| false));
             match select(reading, waiting).await {
                 Either::Left((image, _)) => image?,
-                Either::Permission((timeout, _)) => return timeout.map(|()| Vec::new()),
+                Either::Right((timeout, _)) => return timeout.map(|()| Vec::new()),
             }
         };
         let holders = lock(&shared.placement).machines_of(volume);

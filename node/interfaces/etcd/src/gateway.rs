@@ -332,7 +332,7 @@ impl Answer {
     pub(crate) fn open(&mut self) -> Result<(), Status> {
         let (lines, queue) = mpsc::channel(1);
         self.lines = Some(lines);
-        self.respond(response(StatusCode::OK, Either::Permission(Lines(queue))))
+        self.respond(response(StatusCode::OK, Either::Right(Lines(queue))))
     }
 
     /// The body, or a line of the stream.

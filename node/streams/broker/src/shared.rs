@@ -244,7 +244,7 @@ impl Shared {
             let command = op.into_stamped(fence, stamp);
             let proposed = match leader {
                 None => Either::Left(self.groups.propose_now(group, command)),
-                Some(leader) => Either::Permission(self.groups.forward(leader, group, command)),
+                Some(leader) => Either::Right(self.groups.forward(leader, group, command)),
             };
             (proposed, site)
         });
