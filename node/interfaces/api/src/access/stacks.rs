@@ -13,7 +13,7 @@ use api_types::params::{IMAGE, NAME_PREFIX, SECRET, VOLUME};
 use base::error::{Code, Error};
 use base::types::ServiceId;
 use fleet::Fleet;
-use identity::rights::{Kind, Object, Right, Role, network_as_service};
+use identity::permissions::{Kind, Object, Permission, Role, network_as_service};
 use identity::{Grants, Needed, stack_scope};
 use serde::Deserialize;
 use service::{Spec, networks};
@@ -73,7 +73,7 @@ impl Visibility {
 
     /// Whether the caller may learn that no object has this name.
     pub(crate) fn includes_missing(&self, kind: Kind, name: &str) -> bool {
-        self.grants.could_name(Role::Read, kind, name)
+        self.grants.permits_new_name(Role::Read, kind, name)
     }
 }
 
@@ -153,7 +153,7 @@ impl<'a> StackAccess<'a> {
     /// Checks what the tasks of a service get from their worker and from the cluster.
     pub(super) fn check_spec(&self, spec: &Spec) -> Result<(), Error> {
         if spec.image.is_none() && spec.builtin.is_none() {
-            self.check_right(Right::HostCommands, spec)?;
+            self.check_permission(Permission::HostCommands, spec)?;
         }
         let owner = spec.image.as_deref().and_then(service::uploaded::stack_of);
         if owner.is_some() && owner != spec.stack.as_deref() {
@@ -168,10 +168,10 @@ impl<'a> StackAccess<'a> {
             .chain(binds)
         {
             self.caller
-                .check(&Needed::Right(Right::HostPaths, path.as_bytes()))?;
+                .check(&Needed::Permission(Permission::HostPaths, path.as_bytes()))?;
         }
         if spec.container.controls_host() {
-            self.check_right(Right::HostCommands, spec)?;
+            self.check_permission(Permission::HostCommands, spec)?;
         }
         // An alias receives the whole stack's requests for that host name. A built-in service gets
         // the data that the stack has left under its name.
@@ -231,15 +231,22 @@ impl<'a> StackAccess<'a> {
     }
 
     /// Checks a permission that is limited by the name of a service.
-    pub(super) fn check_right(&self, right: Right, spec: &Spec) -> Result<(), Error> {
+    pub(super) fn check_permission(
+        &self,
+        permission: Permission,
+        spec: &Spec,
+    ) -> Result<(), Error> {
         let name = self.qualified(spec.stack.as_deref(), &spec.name);
-        self.caller.check(&Needed::Right(right, name.as_bytes()))
+        self.caller
+            .check(&Needed::Permission(permission, name.as_bytes()))
     }
 
     pub(super) fn check_secret_value(&self, name: &str) -> Result<(), Error> {
         let name = self.qualified(self.owner(Kind::Secret, name), name);
-        self.caller
-            .check(&Needed::Right(Right::SecretValues, name.as_bytes()))
+        self.caller.check(&Needed::Permission(
+            Permission::SecretValues,
+            name.as_bytes(),
+        ))
     }
 
     /// The uploaded images of a stack share their layers, so they belong to all its services.
@@ -302,7 +309,7 @@ impl<'a> StackAccess<'a> {
         for mount in spec.volumes.iter().filter(|mount| mount.per_replica) {
             let slots = format!("{}-0", mount.volume)..format!("{}-:", mount.volume);
             for (name, _) in self.fleet.view.volumes.range(slots) {
-                if mount.can_mean(name) {
+                if mount.can_resolve_to(name) {
                     self.check_name(Role::Operate, Kind::Volume, name)?;
                 }
             }
@@ -314,7 +321,7 @@ impl<'a> StackAccess<'a> {
     fn check_new(&self, role: Role, kind: Kind, new: &NewObject) -> Result<(), Error> {
         let claimed = self.check_claim(role, kind, new.stack.as_deref(), &new.name);
         claimed.map_err(|error| {
-            if new.stack.is_none() && self.caller.grants.could_name(role, kind, &new.name) {
+            if new.stack.is_none() && self.caller.grants.permits_new_name(role, kind, &new.name) {
                 return error.hint("create it in your stack, with `apply` or --stack");
             }
             error
@@ -353,7 +360,9 @@ impl<'a> StackAccess<'a> {
     /// could have created it.
     fn check_existing(&self, role: Role, kind: Kind, name: &str) -> Result<(), Error> {
         let is_limited = self.check_role(role, kind, None, "").is_err();
-        if is_limited && !self.exists(kind, name) && self.caller.grants.could_name(role, kind, name)
+        if is_limited
+            && !self.exists(kind, name)
+            && self.caller.grants.permits_new_name(role, kind, name)
         {
             let message = format!("there is no {kind} `{}`", name.escape_debug());
             return Err(Error::new(Code::NotFound, message));

@@ -1,12 +1,12 @@
 //! Administration of topics.
 
 use super::{broker_settings, distinct, names_of, place};
-use crate::broker::{Setting, SettingsEdit, Shape, TopicInfo};
+use crate::broker::{Setting, SettingsEdit, TopicInfo, TopicLayout};
 use crate::messages::admin::*;
 use crate::request::Header;
 use crate::server::Context;
 use futures::StreamExt;
-use identity::rights::{Kind, Role};
+use identity::permissions::{Kind, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
 use stream::topics::{Refusal, SETTINGS, SettingInfo, TopicId, ValueType, items, refuse};
@@ -104,7 +104,7 @@ async fn create_topic(
         number if number > 0 => Ok(usize::try_from(number).ok()),
         _ => refuse(code, why),
     };
-    let mut shape = Shape {
+    let mut shape = TopicLayout {
         partitions: number(
             i64::from(topic.num_partitions),
             ErrorCode::InvalidPartitions,
