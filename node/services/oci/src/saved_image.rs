@@ -1,15 +1,13 @@
 //! Reads the output of `docker save`, or an OCI archive, for an upload. Call it on an I/O thread.
 #![expect(clippy::disallowed_types, reason = "runs on an I/O thread")]
 
-use super::image::{Config, DOCUMENT_BYTES_MAX, Digest};
-use super::tree::invalid;
-use super::upload::manifest_of;
+use super::image::{Config, DOCUMENT_BYTES_MAX, Digest, manifest_of};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -30,7 +28,9 @@ pub struct SavedImage {
 
 impl SavedImage {
     pub fn open(path: &Path) -> io::Result<Self> {
-        let file = File::open(path)?;
+        let mut file = File::open(path)?;
+        // On macOS, opening `/dev/fd/N` shares the offset of that descriptor.
+        file.rewind()?;
         let members =
             members(&file).map_err(|_| invalid("it is not a tar archive, plain or with gzip"))?;
         let mut image = SavedImage {
@@ -147,4 +147,8 @@ fn members(file: &File) -> io::Result<BTreeMap<String, Range<u64>>> {
         }
     }
     Ok(members)
+}
+
+fn invalid(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
