@@ -118,7 +118,7 @@ fn problems(cluster: &Cluster) -> Vec<String> {
         let what = match on_disk(name) {
             None => "no certificate",
             Some(own) if !own.certificate().claims_issuer(&authority.root) => {
-                "a certificate of a replaced authority"
+                "a certificate of a replaced CA"
             }
             Some(_) => expired(cluster, name).map(|_| "an expired certificate")?,
         };

@@ -197,7 +197,7 @@ impl<'a> Thief<'a> {
             }
             // The manager ends the handshake.
             (Some(Ended::Replaced), _) => {
-                recorder.sometimes("a certificate of a replaced authority was refused");
+                recorder.sometimes("a certificate of a replaced CA was refused");
             }
             (None, _) | (Some(Ended::Removed), None) => {}
         }

@@ -178,7 +178,7 @@ impl ObjectStore for Connection {
                 let at = content.rng.random_range(0..stored.len());
                 // Another bit than in a read, which must not repair it.
                 stored[at] ^= 2;
-                recorder.sometimes("remote storage damaged an upload");
+                recorder.sometimes("remote storage corrupted an upload");
             }
             let object = Object {
                 bytes: stored.into(),

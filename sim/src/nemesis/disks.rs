@@ -179,7 +179,7 @@ impl Faults {
                     }
                     _ => self.lose_sector(&name, "/store/"),
                 }
-                self.cluster.recorder.sometimes("a store was damaged");
+                self.cluster.recorder.sometimes("a store was corrupted");
             }
             madsim::time::sleep(Duration::from_millis(100)).await;
             self.cluster.start_process(&name);

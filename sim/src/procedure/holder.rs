@@ -156,7 +156,7 @@ async fn use_again(
     match claim.request.send(client).await {
         Ok(answer) if answer.place.replayed && answer.place.revision == claim.revision => {
             run.recorder
-                .sometimes("a restored session repeated its answer");
+                .sometimes("a restored session repeated its response");
         }
         Err(error) if error.code == Code::SessionStale => {
             run.recorder

@@ -117,10 +117,10 @@ pub(super) async fn from_damaged_disks(run: &Run, load: &Load) -> Result<(), Fai
     }
     if only_the_end {
         run.recorder
-            .sometimes("only the ends of all logs were damaged");
+            .sometimes("only the tails of all logs were corrupted");
         promise.before = old.ended - Duration::from_secs(1);
     } else if run.draw(0..2) == 0 {
-        run.recorder.sometimes("all logs and stores were damaged");
+        run.recorder.sometimes("all logs and stores were corrupted");
         for name in &names {
             let removed = std::fs::remove_dir_all(format!("/simdisk/{name}/manager/store"));
             removed.map_err(|error| failure!("removing the store of {name}: {error}"))?;

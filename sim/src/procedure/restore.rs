@@ -77,7 +77,7 @@ pub(super) async fn from_older_backup(run: &Run, load: &Load) -> Result<(), Fail
     bugs::before_refusal(run, newest);
     run.expect_refusal(&restore_line(&first, ""), newest)
         .await?;
-    run.recorder.sometimes("a damaged backup was refused");
+    run.recorder.sometimes("a corrupt backup was refused");
     run.succeed(&format!("backup ls {STORAGE}")).await?;
     run.succeed(&format!("backup verify {older} {STORAGE}"))
         .await?;

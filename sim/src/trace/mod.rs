@@ -587,7 +587,7 @@ fn probe_of(event: &Event) -> Option<&'static str> {
         Event::Recovered { detail }
             if detail.contains("corrupt") || detail.contains("damaged-") =>
         {
-            "a damaged log was set aside"
+            "a corrupt log was set aside"
         }
         Event::Truncated { .. } => "entries of an old leader were replaced",
         Event::SnapshotTaken { .. } => "a snapshot was taken",

@@ -242,7 +242,7 @@ impl Client {
         let status = status.map_err(|error| error.to_string())?;
         match status {
             200 => return Ok(()),
-            429 => self.cluster.recorder.sometimes("a limit refused a call"),
+            429 => self.cluster.recorder.sometimes("a limit refused a request"),
             _ => {}
         }
         Err(format!("status {status}"))
