@@ -108,7 +108,7 @@ pub(super) fn check(cluster: &Cluster) -> Result<(), Failure> {
 
 fn problems(cluster: &Cluster) -> Vec<String> {
     let state = newest_fleet(cluster).unwrap_or_default();
-    let Some(authority) = state.access.usable_authority() else {
+    let Some(authority) = state.access.usable_ca() else {
         return vec!["the cluster has no authority".to_owned()];
     };
     let mut names = cluster.worker_names();
@@ -117,8 +117,8 @@ fn problems(cluster: &Cluster) -> Vec<String> {
     let problem = |name: &ProcessName| {
         let what = match on_disk(name) {
             None => "no certificate",
-            Some(own) if !own.certificate().names_issuer(&authority.root) => {
-                "a certificate of a replaced authority"
+            Some(own) if !own.certificate().claims_issuer(&authority.root) => {
+                "a certificate of a replaced CA"
             }
             Some(_) => expired(cluster, name).map(|_| "an expired certificate")?,
         };

@@ -1,7 +1,7 @@
 //! A thief with the certificate and the private key of a worker. It also knows all ids, epochs and
 //! incarnations, so only the certificate can stop it.
 //!
-//! It may read the assignments of that worker, until the worker is removed or the authority is
+//! It may read the assignments of that worker, until the worker is removed or the CA is
 //! replaced. Everything else must be refused.
 
 use super::{AccessBug, certificates, newest_fleet, stranger};
@@ -124,7 +124,7 @@ impl<'a> Thief<'a> {
     fn ended_by_manager(&self) -> BTreeMap<String, Ended> {
         let ended = |name: String| {
             let handle = self.cluster.handle(&name)?;
-            let is_issuer = |root| self.credentials.certificate().names_issuer(root);
+            let is_issuer = |root| self.credentials.certificate().claims_issuer(root);
             let (trust, state) = (handle.trust()?, handle.cluster());
             if !trust.roots().any(is_issuer) {
                 return Some((name, Ended::Replaced));
@@ -143,7 +143,7 @@ impl<'a> Thief<'a> {
     /// Tries everything once, at the manager `name` and at the other worker.
     async fn round(&self, name: &str, ended: Option<Ended>) -> Option<()> {
         let handle = self.cluster.handle(name)?;
-        // The thief accepts the current authority, so that only the manager can refuse.
+        // The thief accepts the current CA, so that only the manager can refuse.
         let trust = TrustBundle {
             previous: Some(self.credentials.trust().root.clone()),
             cross_signed: None,
@@ -197,7 +197,7 @@ impl<'a> Thief<'a> {
             }
             // The manager ends the handshake.
             (Some(Ended::Replaced), _) => {
-                recorder.sometimes("a certificate of a replaced authority was refused");
+                recorder.sometimes("a certificate of a replaced CA was refused");
             }
             (None, _) | (Some(Ended::Removed), None) => {}
         }

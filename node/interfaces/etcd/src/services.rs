@@ -8,7 +8,7 @@ use crate::status::{CALL_EVICTED, Code, STOPPED, Status};
 use crate::{Call, Node, auth, cluster, election, health, kv, lease, snapshot, txn, watch};
 use http::HeaderMap;
 use identity::Grants;
-use manager_api::Checked;
+use manager_api::CheckedState;
 use rt::TaskGroup;
 use rt::budget::{Account, Purpose, Reservation, SMALL_BYTES};
 use rt::net::BoxFuture;
@@ -118,7 +118,7 @@ pub(crate) fn start(
                 (grants, place),
                 streams,
             );
-            client.in_turns(Box::pin(serving)).await
+            client.run_fairly(Box::pin(serving)).await
         };
         let code = result.as_ref().err().map_or(0, |status| status.code as i16);
         let took = (!WAITING.contains(&name)).then(|| node.clock.now().since(began));
@@ -214,7 +214,7 @@ async fn dispatch(
         place.account.clone()
     };
     let mut call = Call {
-        checked: Checked::now(&node.handle),
+        checked: CheckedState::now(&node.handle),
         grants,
         client: client.clone(),
         credential: metadata.credential,
@@ -229,7 +229,7 @@ async fn dispatch(
         "Watch/Watch" => Box::pin(watch::watch(call, requests, answer)).await,
         "Lease/LeaseKeepAlive" => {
             // Without a leader, the call fails before its answer begins.
-            call.node.handle.confirm_rights(call.timeout).await?;
+            call.node.handle.confirm_permissions(call.timeout).await?;
             Box::pin(lease::keep_alive(&mut call, requests, answer)).await
         }
         "Maintenance/Snapshot" => {
@@ -288,14 +288,14 @@ async fn current_grants(
 ) -> Result<Grants, Status> {
     node.handle.wait_until_loaded(metadata.timeout).await?;
     if !READS.contains(&metadata.method.as_str()) {
-        node.handle.confirm_rights(metadata.timeout).await?;
+        node.handle.confirm_permissions(metadata.timeout).await?;
     }
     node.catch_up_for(client, &metadata.credential).await?;
     node.grants(client, &metadata.credential)
 }
 
-/// The only request of a call. The rights that count are those after it has arrived: the client
-/// decides how long that takes.
+/// The only request of a call. The permissions that count are those after it has arrived: the
+/// client decides how long that takes.
 async fn receive(
     call: &mut Call,
     method: &str,
@@ -303,7 +303,7 @@ async fn receive(
 ) -> Result<Received, Status> {
     let request = requests.single().await?;
     if !READS.contains(&method) {
-        call.node.handle.confirm_rights(call.timeout).await?;
+        call.node.handle.confirm_permissions(call.timeout).await?;
     }
     call.check_again()?;
     Ok(request)

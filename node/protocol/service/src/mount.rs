@@ -62,7 +62,7 @@ pub struct Mount {
     pub worker_path: Option<String>,
 }
 
-/// A file or directory of the worker. Needs the right `host-paths`; for writing, `create` and
+/// A file or directory of the worker. Needs the permission `host-paths`; for writing, `create` and
 /// `follow_mounts` also `host-commands`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -128,7 +128,7 @@ impl Mount {
     }
 
     /// Whether the tasks of some slot get the volume `name`.
-    pub fn can_mean(&self, name: &str) -> bool {
+    pub fn can_resolve_to(&self, name: &str) -> bool {
         if self.per_replica {
             volume_slot(name).is_some_and(|slot| self.of_slot(slot).volume == name)
         } else {

@@ -15,7 +15,7 @@ use std::path::Path;
 /// for the CLI. A manager first executes the binary again, to select its allocator.
 pub(crate) fn run_without_cli(args: &[String]) -> io::Result<Option<u8>> {
     let code = match args {
-        [_, word, rest @ ..] if word == real::KEEP => real::keep(rest),
+        [_, word, rest @ ..] if word == real::RUN_KEEPER => real::keep(rest),
         [_, word, rest @ ..] if word == machine::processes::RUN_CHILD => {
             print_error(&format!("{}\n", machine::processes::run_child(rest)));
             1

@@ -16,7 +16,7 @@ use manager_api::Handle;
 use operator::sites::drill::{Check, CopyDrill, CopyResult};
 use restore::from_backup;
 use rt::Env;
-use rt::processes::{Command, KillWith};
+use rt::processes::{Command, KillTrigger};
 use service::Desired;
 use service::spec::Mode;
 use state::ClusterState;
@@ -147,7 +147,7 @@ async fn run_check(
         env: variables(env, node, home).await?,
         stdout: Some(output.path().to_owned()),
         stderr: Some(output.path().to_owned()),
-        kill_with: KillWith::Program,
+        kill_with: KillTrigger::Program,
         ..Command::default()
     };
     let Err(mut failure) = site::hook::run_program(env, command, timeout).await else {
@@ -174,7 +174,7 @@ async fn variables(
     let mut rng = env.rngs.stream(&format!("drill key {now:?}"));
     let user = "drill".parse().expect("this name is valid");
     let created = ApiKey::create(user, all.clone(), &all, None, env.clock.wall_ms(), &mut rng);
-    let (text, key) = created.expect("all rights include all rights");
+    let (text, key) = created.expect("an admin may grant every permission");
     let command = access::Command::ApiKeyCreate { key };
     let stored = node.handle.command(&command, Some(WRITE_TIMEOUT)).await;
     stored.map_err(|error| format!("cannot create its API key: {error}"))?;

@@ -69,7 +69,7 @@ fn check_admission(
 }
 
 impl PendingCertificate {
-    /// Makes a private key and the request for its certificate; none if `token` names no authority.
+    /// Makes a private key and the request for its certificate; none if `token` names no CA.
     pub(crate) fn new(shared: &Shared, token: &str) -> Option<Self> {
         token.parse::<JoinToken>().ok()?.authority()?;
         let key = PrivateKey::generate(&mut shared.host.env.rngs.stream("certificate"));
@@ -81,7 +81,7 @@ impl PendingCertificate {
     /// Saves the certificate, and uses it from now on.
     pub(crate) async fn accept(self, shared: &Shared, joined: &Joined) -> Result<(), Error> {
         let broken = |reason: String| Error::new(Code::Internal, reason);
-        let credentials = Credentials::from_answer(self.key, &joined.certificate);
+        let credentials = Credentials::from_response(self.key, &joined.certificate);
         let credentials = credentials.map_err(|error| broken(error.to_string()))?;
         let installed = shared.tls.install(&credentials);
         installed.map_err(|error| broken(error.to_string()))?;

@@ -53,7 +53,7 @@ use tokio_os::net::TcpListener;
 #[cfg(target_os = "linux")]
 pub use {
     fence::TaskFence,
-    keeper::{KEEP, finish_task, keep},
+    keeper::{RUN_KEEPER, finish_task, keep},
     unix::unix_net,
 };
 
@@ -68,8 +68,8 @@ pub fn env(name: &str) -> io::Result<Env> {
     env_of(name, false)
 }
 
-/// The same for a program that calls [`keep`] if its first argument is [`KEEP`]. This keeps the
-/// processes of a task together even on hosts without cgroups.
+/// The same for a program that calls [`keep`] if its first argument is [`RUN_KEEPER`]. This keeps
+/// the processes of a task together even on hosts without cgroups.
 pub fn env_with_keeper(name: &str) -> io::Result<Env> {
     env_of(name, true)
 }

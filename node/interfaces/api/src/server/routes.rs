@@ -2,7 +2,7 @@
 
 use crate::Api;
 use crate::access::audit::Attempt;
-use crate::access::{self, Checked, Scope, audit};
+use crate::access::{self, CheckedState, Scope, audit};
 use crate::keys::watch::last_event;
 use crate::server::reply::error_response;
 use crate::server::request::{ApiRequest, discard_body};
@@ -137,7 +137,9 @@ async fn handle_request(
     count_outcome(&api, route, served.as_ref().err());
     let mut response = served.unwrap_or_else(|error| error_response(&api, error));
     // Its owner may have too many connections.
-    if response.status() == StatusCode::TOO_MANY_REQUESTS && connected.connection.is_stranger() {
+    if response.status() == StatusCode::TOO_MANY_REQUESTS
+        && connected.connection.is_unauthenticated()
+    {
         close_after(&mut response);
     }
     add_node_header(&api, &mut response);
@@ -155,7 +157,7 @@ async fn handle_request(
 /// Counts a request for keys or records, and whether it has failed because of the cluster.
 fn count_outcome(api: &Api, route: &Route, error: Option<&Error>) {
     let kind = match route.kind {
-        Some(identity::rights::Kind::Key) => RequestKind::Keys,
+        Some(identity::permissions::Kind::Key) => RequestKind::Keys,
         _ if route.id == Id::ProduceRecords => RequestKind::Records,
         _ => return,
     };
@@ -186,11 +188,11 @@ async fn serve(call: ApiRequest, uri: &Uri) -> Result<Response, Error> {
     }
     if overload::is_low(route) {
         call.reserve(memory::LONG_READ_BYTES).await?;
-        // The caller may have lost its rights while the request waited.
+        // The caller may have lost its permissions while the request waited.
         access::check_again(&call)?;
     }
     let api = Arc::clone(&call.api);
-    let checked = Checked::now(&api.handle);
+    let checked = CheckedState::now(&api.handle);
     let attempt = Attempt::begin(&call, uri).await;
     let mut served = handlers::handle(route.id, call).await;
     if let Some(attempt) = attempt {
@@ -209,7 +211,7 @@ async fn serve(call: ApiRequest, uri: &Uri) -> Result<Response, Error> {
     })
 }
 
-/// Ends a stream as soon as its caller loses the rights for it.
+/// Ends a stream as soon as its caller loses the permissions for it.
 fn check_while_streaming(response: Response, call: ApiRequest) -> Response {
     let (head, body) = response.into_parts();
     let open = Some((body.into_data_stream(), call));

@@ -8,7 +8,7 @@ use crate::test_server::TestServer;
 use access::AuthMode;
 use bytes::Bytes;
 use kafka::Broker;
-use kafka::broker::Shape;
+use kafka::broker::TopicLayout;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use stream::offsets::{Commit, Committed};
 /// Creates the objects that the documentation names: topic `orders`, consumer group `readers`, and
 /// a group `new`, which the sample requests delete.
 pub(crate) async fn create_sample_streams(world: &TestServer) {
-    let shape = Shape {
+    let shape = TopicLayout {
         partitions: Some(3),
         replicas: None,
     };
@@ -431,7 +431,7 @@ async fn manager_without_streams_says_how_to_turn_them_on() {
 }
 
 #[tokio::test]
-async fn rights_are_limited_to_topics_and_groups() {
+async fn permissions_are_limited_to_topics_and_groups() {
     let world = TestServer::with_streams().await;
     create_sample_streams(&world).await;
     let grants = [
@@ -481,10 +481,10 @@ async fn rights_are_limited_to_topics_and_groups() {
         let (status, text) = sending.await;
         match missing {
             "" => assert!(status < 300, "{method} {target}: {text}"),
-            right => {
+            permission => {
                 assert_eq!(status, 403, "{method} {target}: {text}");
                 assert!(
-                    text.contains(&format!("the permission `{right}`")),
+                    text.contains(&format!("the permission `{permission}`")),
                     "{text}"
                 );
             }

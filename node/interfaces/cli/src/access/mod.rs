@@ -1,5 +1,5 @@
 //! `api-key` and `cluster auth`: API keys with their tokens and certificates, and whether
-//! requests need rights.
+//! requests need permissions.
 
 pub mod args;
 
@@ -133,7 +133,7 @@ async fn certificate(
     };
     let call = Call::<IssueCertificate>::new().body(&wanted);
     let (issued, json) = remote.call(call).await?;
-    let credentials = Credentials::from_answer(key, &issued.certificate)
+    let credentials = Credentials::from_response(key, &issued.certificate)
         .map_err(|error| Error::local(format!("cannot use the response: {error}"), ""))?;
     let absolute = std::path::absolute(&path).map_or(path, |path| path.display().to_string());
     let text = format!(
@@ -325,7 +325,7 @@ pub(crate) async fn rotate_keys(finish: bool, remote: &Remote) -> Result<Command
     Ok(CommandOutput::new(json, text))
 }
 
-/// Who has access as soon as requests need rights.
+/// Who has access as soon as requests need permissions.
 async fn existing_access(remote: &Remote) -> Result<String, Error> {
     let (keys, _) = remote.call(Call::<ListApiKeys>::new()).await?;
     let (tokens, _) = remote.call(Call::<ListTokens>::new()).await?;

@@ -2,7 +2,7 @@
 //! certificates.
 
 use crate::records::Key;
-use crate::{Access, AuthMode, QUOTAS_MAX, Quota, ReadOnly, Revocation, StoredAuthority};
+use crate::{Access, AuthMode, QUOTAS_MAX, Quota, ReadOnly, Revocation, StoredCa};
 use base::error::Refusal;
 use base::records::{CommandResult, EntryContext, Refused, refuse};
 use identity::api_key::StoredSecret;
@@ -96,28 +96,27 @@ impl Access {
         Ok(CommandResult::Nothing)
     }
 
-    /// Whether an API key besides `without` has all rights and does not expire.
+    /// Whether an API key besides `without` has all permissions and does not expire.
     pub fn has_administrator(&self, without: Option<&str>, now_ms: u64) -> bool {
         self.api_keys.values().any(|key| {
             Some(&*key.id) != without
                 && key.expires_ms.is_none()
-                && !key.has_ended(now_ms)
+                && !key.is_expired_or_revoked(now_ms)
                 && key.grants.check_includes(&Grants::all()).is_ok()
         })
     }
 
-    /// Stores the first authority, or a new one after all managers have lost the data key.
-    pub(super) fn create_authority(
+    /// Stores the first CA, or a new one after all managers have lost the data key.
+    pub(super) fn create_ca(
         &mut self,
-        authority: &StoredAuthority,
+        authority: &StoredCa,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
-        if self.usable_authority().is_some() {
-            return refuse(Refusal::Conflict, "the cluster already has an authority");
+        if self.usable_ca().is_some() {
+            return refuse(Refusal::Conflict, "the cluster already has a CA");
         }
         if authority.data_key != self.keyring.id || self.keyring.id == 0 {
-            let message =
-                "the authority was encrypted with a key that is not the cluster's data key";
+            let message = "the CA was encrypted with a key that is not the cluster's data key";
             return refuse(Refusal::Conflict, message);
         }
         let fingerprint = authority.record.root.fingerprint();
@@ -144,7 +143,7 @@ impl Access {
         }
         if self.api_keys.len() >= API_KEYS_MAX {
             let keys = self.api_keys.values();
-            let ended = keys.filter(|key| key.has_ended(at.time_ms));
+            let ended = keys.filter(|key| key.is_expired_or_revoked(at.time_ms));
             let Some(oldest) = ended.min_by_key(|key| key.created_ms) else {
                 let message =
                     format!("the cluster has {API_KEYS_MAX} API keys, the maximum: revoke some");
@@ -175,7 +174,7 @@ impl Access {
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
         let key = self.api_key(id)?;
-        if key.has_ended(at.time_ms) {
+        if key.is_expired_or_revoked(at.time_ms) {
             let message = format!("API key {id} has expired or was revoked: create another one");
             return refuse(Refusal::Conflict, message);
         }
@@ -194,10 +193,10 @@ impl Access {
             return Ok(CommandResult::Nothing);
         }
         let is_required = self.settings.mode == AuthMode::Required;
-        let has_all_rights = key.grants.check_includes(&Grants::all()).is_ok();
-        if is_required && has_all_rights && !self.has_administrator(Some(id), at.time_ms) {
+        let has_all_permissions = key.grants.check_includes(&Grants::all()).is_ok();
+        if is_required && has_all_permissions && !self.has_administrator(Some(id), at.time_ms) {
             let message = format!(
-                "nobody could administer the cluster without API key {id}: rotate it, or first create another one with all rights"
+                "nobody could administer the cluster without API key {id}: rotate it, or first create another one with all permissions"
             );
             return refuse(Refusal::Conflict, message);
         }
