@@ -8,7 +8,7 @@
     reason = "a few bytes at the start and the end of the process, without a sync"
 )]
 
-use api_types::crash_loop::CRASHES;
+use api_types::crash_loop::CRASH_LOOP_THRESHOLD;
 use rt::Clock;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -35,7 +35,7 @@ impl Crashes {
         let is_free = file.as_ref().is_none_or(|file| file.try_lock().is_ok());
         let note = file.and_then(|file| serde_json::from_reader::<_, Vec<u64>>(file).ok());
         let mut times_ms = note.map_or(Vec::new(), |earlier| [earlier, vec![now_ms]].concat());
-        times_ms.drain(..times_ms.len().saturating_sub(CRASHES));
+        times_ms.drain(..times_ms.len().saturating_sub(CRASH_LOOP_THRESHOLD));
         Crashes {
             lock_file: is_free.then_some(path),
             times_ms,
