@@ -1,6 +1,7 @@
 """Starts real Seaworthy processes for tests and benchmarks. Uses only the standard library.
 
     machines   the reference deployment: three machines from `init` and `join`
+    outages    power losses, freezes and cut links of these machines
     servers    machines with a real systemd, in namespaces or in qemu
     debian     a root directory for them, with Docker, ufw and firewalld
     managers   manually configured managers and workers, for checks of one protocol or fault

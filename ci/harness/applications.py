@@ -15,8 +15,8 @@ TIMEOUT_SECONDS = 2
 
 # Neither pool has a timeout, as is the default: only the cluster can end a dead connection.
 SERVER = """
-import http.server, json, os, signal, sys, redis
-signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+import http.server, json, os, signal, redis
+signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
 cache, database = redis.Redis.from_url(os.environ["REDIS_URL"]), None
 if "DATABASE_URL" in os.environ:
     from sqlalchemy import create_engine, text
@@ -28,6 +28,8 @@ def sql(statement, **values):
         return result.scalars().all() if result.returns_rows else None
 
 class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version, disable_nagle_algorithm = "HTTP/1.1", True
+
     def do_GET(self):
         action, _, number = self.path[1:].partition("/")
         try:
@@ -41,9 +43,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
                 body = sql("select id from orders")
         except Exception as error:
             status, body = 500, repr(error)
+        body = json.dumps(body).encode()
         self.send_response_only(status)
+        self.send_header("Content-Length", len(body))
         self.end_headers()
-        self.wfile.write(json.dumps(body).encode())
+        self.wfile.write(body)
     do_POST = do_GET
 
 http.server.socket.getfqdn = str
