@@ -31,7 +31,7 @@ jobs:
   check:
     needs: list
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120 # `soak` runs for an hour after a release build.
     strategy:
       fail-fast: false
       matrix:
