@@ -124,7 +124,8 @@ COMMANDS = [
         ["put", "w", "1"],
         ["put", "u", "1"],
         stdin="watch w\nwatch u\nprogress\n",
-        varies=[("Error: Error reading watch request line: EOF", "")],
+        # At the end, SIGINT races with the closing of stdin.
+        varies=[("Error: [Ee]rror reading watch request line: EOF", "")],
     ),
     background(["watch", "w", "--", "sh", "-c", "echo $ETCD_WATCH_EVENT_TYPE"], ["put", "w", "1"]),
     # Locks and elections
