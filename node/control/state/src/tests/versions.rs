@@ -71,8 +71,10 @@ fn a_manager_stops_at_parts_that_only_a_newer_version_knows() {
         "all managers reject it alike"
     );
     let payloads = [&field, &unknown, &kind(NEWER)].map(Message::encode_to_vec);
+    let (major, minor, patch) = (NEWER / 1_000_000, NEWER / 1000 % 1000, NEWER % 1000);
+    let expected = format!("was written by version {major}.{minor}.{patch}");
     for payload in payloads.into_iter().chain([part]) {
         let error = apply(payload).unwrap_err().to_string();
-        assert!(error.contains("was written by version 0.1.1"), "{error}");
+        assert!(error.contains(&expected), "{error}");
     }
 }

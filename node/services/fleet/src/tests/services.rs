@@ -140,7 +140,7 @@ fn condition_never_matches_a_successor_of_the_same_name() {
     test.converge();
     test.refused(put_if(second("web"), seen), "no service");
     test.create(spec("web", 0));
-    let refused = test.refused(put_if(second("web"), seen), "created again");
+    let refused = test.refused(put_if(second("web"), seen), "recreated");
     assert_eq!(refused, Refusal::Precondition);
 }
 
