@@ -13,9 +13,9 @@ from harness.clients import CONNECTION_ERRORS, to_base64
 API_PORT, ETCD_PORT, KAFKA_PORT, WEB_PORT = 8001, 2379, 9092, 8080
 TIMEOUT_SECONDS = 3
 TOPIC, PARTITIONS, KEYS = "soak", 3, 40
-# A manager's memory table (32 MiB), its log (64 MiB between snapshots) and the log segments of topics
-# (16 MiB) fill up before they are reused. Large values make that happen every few minutes. With small
-# ones they would grow for the whole hour, and could not be told from a leak.
+# A manager's memtable (32 MiB), its log (64 MiB between snapshots) and the log segments of topics
+# (16 MiB) fill up before they are reused. Large values make that happen every few minutes. With
+# small ones they would grow for the whole hour, and could not be told from a leak.
 VALUE_BYTES = 128 << 10
 
 

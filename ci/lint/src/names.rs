@@ -12,7 +12,6 @@ const BANNED: &[(&str, &str)] = &[
     ("Life", "the name of the thing"),
     ("PATIENCE", "`WAIT_TIMEOUT`"),
     ("Place", "`Location`, `Position` or `TopicPartition`"),
-    ("Right", "`Permission`"),
     ("Rights", "`Permissions`"),
     ("Wishes", "`Needs`"),
     ("baton", "`token`"),
