@@ -14,6 +14,14 @@ def laptop(arguments, prints="", seconds=0):
     return expect(prints, f"{shlex.quote(binary())} {arguments}", seconds)
 
 
+def all_pages(arguments):
+    """The output of a command, continued for as long as it names a next page."""
+    pages = [laptop(arguments)]
+    while more := re.search(r"more keys are available: use (--after \S+)", pages[-1]):
+        pages.append(laptop(f"{arguments} {more[1]}"))
+    return "\n".join(pages)
+
+
 class Writer(threading.Thread):
     """Repeats the command `write` with new values, and keeps those that were acknowledged.
 
@@ -43,6 +51,6 @@ class Writer(threading.Thread):
     def problems(self):
         self.stopping.set()
         self.join()
-        lost = set(self.acknowledged) - set(re.findall(r"value\d+", laptop(self.read)))
+        lost = set(self.acknowledged) - set(re.findall(r"value\d+", all_pages(self.read)))
         log(f"`{self.write}`: {len(self.acknowledged)} acknowledged, {len(self.errors)} failed, {len(lost)} lost")
         return [f"`{self.read}` lacks {sorted(lost)}"] if lost else []
