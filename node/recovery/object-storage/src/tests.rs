@@ -57,6 +57,31 @@ async fn directory_keeps_objects_that_only_the_owner_can_read() {
     assert_eq!(mode(&dir.join("a.backup")), 0o600);
 }
 
+/// Users other than root can check only a directory of their own.
+#[tokio::test]
+async fn backups_by_root_belong_to_the_service_account_that_owns_the_directory() {
+    use std::os::unix::fs::{MetadataExt, chown};
+    let me = tempfile::tempdir()
+        .unwrap()
+        .path()
+        .metadata()
+        .unwrap()
+        .uid();
+    let owners = if me == 0 {
+        vec![(999, 999), (1000, 0)]
+    } else {
+        vec![(me, me)]
+    };
+    for (of_directory, of_backup) in owners {
+        let home = tempfile::tempdir().unwrap();
+        chown(home.path(), Some(of_directory), None).unwrap();
+        let location = home.path().to_str().unwrap();
+        check(&open(location, &BTreeMap::new(), Access::Write).unwrap()).await;
+        let backup = home.path().join("a.backup").metadata().unwrap();
+        assert_eq!((backup.uid(), backup.mode() & 0o777), (of_backup, 0o600));
+    }
+}
+
 /// A backup contains all keys of the cluster, so it must be private from the first byte on.
 #[tokio::test]
 async fn unfinished_backup_is_private_and_removed_when_it_is_abandoned() {

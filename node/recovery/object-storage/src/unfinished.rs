@@ -7,11 +7,15 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 use std::time::Duration;
 
 /// An unfinished backup that was not written for this long has no writer any more.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
+
+/// User IDs of service accounts, such as `seaworthy`. People have higher ones.
+const SERVICE_ACCOUNTS: std::ops::Range<u32> = 1..1000;
 
 /// The ends of the names of large objects. Other files are never removed.
 const SUFFIXES: [&str; 4] = [".backup", ".partition", ".records", ".volume"];
@@ -37,6 +41,7 @@ pub(super) fn protect(dir: &Path, name: &str) -> io::Result<()> {
         };
         if backup == name {
             base::permissions::restrict_mode(&entry.path(), 0o600)?;
+            give_to_service_account(dir, &entry.path(), &metadata)?;
             now = now.max(Some(metadata.modified()?));
         } else {
             others.push((entry.path(), metadata.modified()?));
@@ -48,6 +53,17 @@ pub(super) fn protect(dir: &Path, name: &str) -> io::Result<()> {
         if age.is_some_and(|age| age > ABANDONED_AFTER) {
             fs::remove_file(path)?;
         }
+    }
+    Ok(())
+}
+
+/// Gives a file that root has created to the service account that owns `dir`, if one does. The
+/// schedule of a manager reads the earlier backups in its directory, whoever has taken them.
+fn give_to_service_account(dir: &Path, file: &Path, metadata: &fs::Metadata) -> io::Result<()> {
+    let owner = fs::metadata(dir)?;
+    if metadata.uid() == 0 && SERVICE_ACCOUNTS.contains(&owner.uid()) {
+        // Some network filesystems refuse. The backup is usable nevertheless.
+        drop(lchown(file, Some(owner.uid()), Some(owner.gid())));
     }
     Ok(())
 }
