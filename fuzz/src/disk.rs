@@ -1,4 +1,4 @@
-//! Targets whose input comes from a damaged disk, or from a storage of backups.
+//! Targets whose input comes from a corrupt disk, or from a storage of backups.
 
 use crate::parts;
 use backup::Manifest;

@@ -158,7 +158,7 @@ fn cluster_is_restored_after_the_loss_of_all_machines() {
     assert_eq!(keys.len(), 1, "keys that may have been revoked later");
     let (_, message) = refused(&[], &[&restore[..], &with_key].concat());
     assert!(message.contains("move it away first"), "{message}");
-    // An older backup is not used silently when the newest one is damaged.
+    // An older backup is not used silently when the newest one is corrupt.
     let name = made["name"].as_str().unwrap().replace("-0000", "-0009");
     fs::write(storage.join(&name), "half").unwrap();
     let (code, message) = refused(&[], &[&["backup", "verify"], &from[..]].concat());
@@ -300,7 +300,7 @@ fn lost_majority_is_recovered_from_the_best_log() {
     ]
     .concat();
 
-    // One key file is damaged, one cannot be read. Directories without a log have copies.
+    // One key file is corrupt, one cannot be read. Directories without a log have copies.
     let keys = [lagging, kept].map(|at| dirs[at].join("secrets.key"));
     let copies = ["copy1", "copy2"].map(|name| home.path().join(name));
     for (key, copy) in keys.iter().zip(&copies) {

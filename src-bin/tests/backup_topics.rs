@@ -130,9 +130,9 @@ fn wipe(server: &mut Server) {
     fs::remove_dir_all(server.home.join("data")).unwrap();
 }
 
-/// Damages the largest object of a partition. Nothing may take the backup for intact, or the
+/// Corrupts the largest object of a partition. Nothing may take the backup for intact, or the
 /// unfinished restore for a cluster.
-fn check_damage(servers: &mut [Server], storage: &Path, restore: &str) {
+fn check_corruption(servers: &mut [Server], storage: &Path, restore: &str) {
     let files = fs::read_dir(storage)
         .unwrap()
         .map(|entry| entry.unwrap().path());
@@ -222,7 +222,7 @@ fn topics_are_restored_after_the_loss_of_all_machines() {
     servers.iter_mut().for_each(wipe);
     let config = servers[0].home.join("node.toml");
     let restore = format!("backup restore {from} --config {}", config.display());
-    check_damage(&mut servers, &storage, &restore);
+    check_corruption(&mut servers, &storage, &restore);
     let printed = succeed(&servers, &restore);
     let empty = "created after the backup.\n  topic logs: 0\n";
     assert!(printed.contains(empty), "{printed}");
@@ -373,7 +373,7 @@ fn partitions_are_recovered_from_the_replicas_that_are_left() {
     }
     wipe(&mut servers[1]);
 
-    // All directories, but the control log of the third is damaged. Its partitions are intact.
+    // All directories, but the control log of the third is corrupt. Its partitions are intact.
     let all = format!("{majority} {}", old[2]);
     let (anchor, aside) = (
         Path::new(&old[2]).join("wal/anchor"),
@@ -389,7 +389,7 @@ fn partitions_are_recovered_from_the_replicas_that_are_left() {
     wipe(&mut servers[1]);
     fs::rename(aside, anchor).unwrap();
 
-    // All directories, but the only replica of a partition is damaged.
+    // All directories, but the only replica of a partition is corrupt.
     let groups = fs::read_dir(Path::new(&old[2]).join("groups")).unwrap();
     let mut groups = groups.map(|entry| entry.unwrap());
     let is_shared = |name| Path::new(&old[1]).join("groups").join(name).exists();

@@ -1,5 +1,5 @@
 //! Operating problems of nodes, with real processes on loopback: signals, a directory that is used
-//! twice, damaged files, a lost disk.
+//! twice, corrupt files, a lost disk.
 //!
 //! Every wait has a timeout. The expected messages are looked up in the node's log. `kill_nine.rs`
 //! tests lost writes after SIGKILL.

@@ -21,7 +21,7 @@ const BANNED: &[(&str, &str)] = &[
     ("ground", "`injector`"),
     ("harbour", "`cluster`"),
     ("hasty", "`pruned`"),
-    ("hurt", "`damaged`"),
+    ("hurt", "`corrupt`"),
     ("lives", "`incarnations` or `is_alive`"),
     ("marks", "`events` or `entries`"),
     ("mood", "`mode`"),
@@ -38,7 +38,7 @@ const BANNED: &[(&str, &str)] = &[
     ("told", "`answer`, `message` or `reported`"),
     ("wish", "`request`"),
     ("wishes", "`needs`"),
-    ("wreck", "`damaged`"),
+    ("wreck", "`corrupt`"),
     ("wrongs", "`violations`"),
     ("yard", "`worker`"),
 ];

@@ -112,7 +112,7 @@ pub(super) async fn from_damaged_disks(run: &Run, load: &Load) -> Result<(), Fai
     let names = run.cluster.manager_names();
     for name in &names {
         simdisk::disk(name).power_on();
-        damage_log(run, name, only_the_end)?;
+        corrupt_log(run, name, only_the_end)?;
         run.recorder.clear_id(name);
     }
     if only_the_end {
@@ -208,7 +208,7 @@ fn command_for_all_disks(run: &Run) -> Result<(String, String), Failure> {
 }
 
 /// Flips a bit in the last batch of the control log of `name`, or in any batch.
-fn damage_log(run: &Run, name: &str, only_the_end: bool) -> Result<(), Failure> {
+fn corrupt_log(run: &Run, name: &str, only_the_end: bool) -> Result<(), Failure> {
     let found = wal::inspect(Path::new(&format!("/simdisk/{name}/manager/wal")));
     let records = found.map_err(|error| error.to_string())?.items;
     let places = Vec::from_iter(records.iter().map(|record| (record.segment, record.offset)));

@@ -76,7 +76,7 @@ impl StreamObserver {
         self.report(&copy, &format!("{what} in {path} at {at}"), probe);
         let mut rotten = disk.read_file(&path).unwrap_or_default();
         rotten.truncate(usize::try_from(at + 1).expect("segments are short"));
-        let is_damaged = || {
+        let is_corrupt = || {
             if is_sector {
                 fs::read(on_disk(&copy.name, &path))
                     .is_err_and(|error| error.kind() != ErrorKind::NotFound)
@@ -85,7 +85,7 @@ impl StreamObserver {
                     .is_some_and(|now| now.starts_with(&rotten))
             }
         };
-        let is_whole = || !is_damaged() && copy.offsets().pop() >= last;
+        let is_whole = || !is_corrupt() && copy.offsets().pop() >= last;
         self.wait_for_repair(&copy, is_whole).await;
     }
 

@@ -3,7 +3,7 @@
 //!
 //! A data directory has an *incarnation*, drawn when it is created. Bootstrapping binds the name of
 //! every founding member to an id and an incarnation, and this map is durable on a node before the
-//! node sends it to others. So a founding member that returns with an empty or damaged disk has
+//! node sends it to others. So a founding member that returns with an empty or corrupt disk has
 //! another incarnation and can never act under its old id again: it joins as a learner with a new
 //! id. That is why all founding members must be up once at the same time.
 //!
@@ -197,7 +197,7 @@ pub(crate) async fn start_up(
                 return Err(format!("{reason}; {NO_OTHER_MEMBER}").into());
             }
             // A log without a snapshot is not enough to restore the state: the node continues like
-            // one whose log is damaged. A directory of a new incarnation has no state to lose, so
+            // one whose log is corrupt. A directory of a new incarnation has no state to lose, so
             // this happens only once.
             Err(RecoveryError::Lost(reason)) => {
                 let (dirs, name) = (dirs.clone(), shared.host.config.name.clone());
@@ -253,7 +253,7 @@ impl From<String> for RecoveryError {
     }
 }
 
-/// Opens the directory and checks whether it is complete. Damaged data is moved aside, never used.
+/// Opens the directory and checks whether it is complete. Corrupt data is moved aside, never used.
 fn open(
     dirs: &Dirs,
     name: &str,
@@ -482,7 +482,7 @@ pub fn recover(
         .map_err(to_text)?
         .unwrap_or_default();
     let meta = state::meta(&store).map_err(to_text)?;
-    // The identity file lacks the level if it was damaged.
+    // The identity file lacks the level if it was corrupted.
     let level = meta.as_ref().map_or(1, |meta| meta.level());
     host::datadir::level::record(&dirs.store, level)
         .map_err(|error| excuse(&store, error.to_string()))?;
@@ -515,7 +515,8 @@ pub fn recover(
     })
 }
 
-/// The start fails for a `reason` that is no damage of `store`, so it does not count against it.
+/// The start fails for a `reason` that is not corruption of `store`, so it does not count against
+/// it.
 fn excuse(store: &Store, reason: String) -> RecoveryError {
     drop(store.discard_start_attempt()); // The first error is the one to return.
     RecoveryError::Failed(reason)

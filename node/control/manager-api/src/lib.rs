@@ -122,7 +122,7 @@ pub enum Condition {
     Starting { waiting_for: String },
     /// Takes part in the cluster.
     Running,
-    /// Its durable state is lost or damaged. It does not vote, and waits to be admitted as a
+    /// Its durable state is lost or corrupt. It does not vote, and waits to be admitted as a
     /// learner.
     Rejoining { reason: String },
     /// It bootstrapped a cluster on its own, although an older cluster has it as a member. It

@@ -18,7 +18,7 @@ pub const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
 pub enum RepairRequest {
     /// Returns [`base::state_hashes::StateHashes::list`] of the control group.
     Hashes(Reply<Vec<(Index, u64)>>),
-    /// Compares all records of the store with its state hash. Returns the damage, if any.
+    /// Compares all records of the store with its state hash. Returns the corruption, if any.
     Scan(Reply<Option<String>>),
     /// As [`Request::Change`], but never forwarded: refused unless this node leads in `term`.
     Change {
@@ -82,8 +82,8 @@ impl Handle {
         self.send_request(self.deadline(None), false, request).await
     }
 
-    /// Reads all records of the store while writes go on. Returns the damage, if there is any; the
-    /// node then replaces its store.
+    /// Reads all records of the store while writes go on. Returns the corruption, if there is any;
+    /// the node then replaces its store.
     pub async fn scan_store(&self) -> Result<Option<String>, Error> {
         let request = |reply| Request::Repair(RepairRequest::Scan(reply));
         let deadline = self.deadline(Some(SCAN_TIMEOUT));

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shortage_is_not_damage() {
+    fn a_shortage_is_not_corruption() {
         let error = |errno: Errno| io::Error::from(errno);
         for errno in [Errno::NOSPC, Errno::MFILE, Errno::NFILE, Errno::NOMEM] {
             assert!(is_resource_exhausted(&error(errno)) && !is_unreadable(&error(errno)));

@@ -29,7 +29,7 @@ pub enum Event {
     },
     /// The log was opened.
     Recovered {
-        /// What recovery found: a torn tail, damage, or nothing.
+        /// What recovery found: a torn tail, corruption, or nothing.
         detail: String,
     },
     /// The node's role, term or known leader has changed.

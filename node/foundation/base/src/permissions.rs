@@ -74,7 +74,7 @@ fn give_entries(dir: &Path, user: u32, group: u32) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let found = match entry.metadata() {
-            // Nobody can use a file with a damaged inode.
+            // Nobody can use a file with a corrupt inode.
             Err(error) if crate::disk_error::is_unreadable(&error) => continue,
             found => found?,
         };

@@ -201,7 +201,7 @@ impl ApiKey {
         self.check_state(now_ms).map(|()| signature)
     }
 
-    /// The salt for SCRAM; none if the record is damaged.
+    /// The salt for SCRAM; none if the record is corrupt.
     pub fn salt_bytes(&self) -> Option<Vec<u8>> {
         decode_vec(&self.salt).ok()
     }

@@ -2,7 +2,7 @@
 //! first needed.
 //!
 //! It is written to a temporary file, synced and renamed, and the directory is synced, so that a
-//! loss of power leaves either no file or a complete one. A damaged file is kept under another
+//! loss of power leaves either no file or a complete one. A corrupt file is kept under another
 //! name, and a new key is created: the cluster treats the node as one with a new key. Runs on an
 //! I/O thread.
 #![expect(
@@ -19,12 +19,12 @@ use zeroize::Zeroizing;
 pub const NAME: &str = "secrets.key";
 /// The file while it is being written.
 const TEMPORARY: &str = "secrets.key.tmp";
-/// A damaged file is kept under this name.
+/// A corrupt file is kept under this name.
 const DAMAGED: &str = "secrets.key.damaged";
 const FIRST_LINE: &str = "seaworthy private key 1";
 
 /// Reads the key pair in the directory `dir`, and changes nothing. `None` if the file is missing or
-/// damaged.
+/// corrupt.
 pub fn open(dir: &Path) -> Result<Option<KeyPair>, String> {
     let path = dir.join(NAME);
     match fs::read(&path).map(Zeroizing::new) {
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_key_file_is_kept_and_replaced() {
+    fn corrupt_key_file_is_kept_and_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let first = open_or_create(dir.path(), &[1; 32]).unwrap();
         let path = dir.path().join(NAME);

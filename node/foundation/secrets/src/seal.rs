@@ -118,7 +118,7 @@ impl KeyPair {
     }
 
     /// Decrypts a ciphertext for this key pair; none if the recipient or the context differ, or if
-    /// it is damaged.
+    /// it is corrupt.
     pub fn open(&self, sealed: &Sealed, about: SealContext<'_>) -> Option<Plaintext> {
         let bytes = sealed.bytes()?;
         let (&[version], rest) = bytes.split_first_chunk()?;
@@ -140,7 +140,7 @@ fn encrypt(
     text.expect("a value is far shorter than the cipher allows")
 }
 
-/// Decrypts a ciphertext; none if the key, the nonce or the context differ, or if it is damaged.
+/// Decrypts a ciphertext; none if the key, the nonce or the context differ, or if it is corrupt.
 fn decrypt(
     key: &[u8; KEY_BYTES],
     nonce: &[u8; NONCE_BYTES],
@@ -214,7 +214,7 @@ impl DataKey {
     }
 
     /// Decrypts a ciphertext of this key; none if the key or the context differ, or if it is
-    /// damaged.
+    /// corrupt.
     pub fn open(&self, sealed: &Sealed, about: SealContext<'_>) -> Option<Plaintext> {
         let bytes = sealed.bytes()?;
         let (&[version], rest) = bytes.split_first_chunk()?;

@@ -19,7 +19,7 @@ pub enum Exit {
     Unavailable,
     /// The response was lost: the write may or may not have been applied.
     Unknown,
-    /// A check found a problem: an unhealthy cluster, an invalid configuration, a damaged log.
+    /// A check found a problem: an unhealthy cluster, an invalid configuration, a corrupt log.
     CheckFailed,
     /// The exit code of the program that `service exec` has run.
     Program(u8),

@@ -163,7 +163,7 @@ pub(super) struct StoredEvent {
     pub(super) former: Option<Version>,
 }
 
-/// Decodes a stored record. An error means damage.
+/// Decodes a stored record. An error means corruption.
 pub fn decode<M: Message + Default>(what: &str, bytes: Bytes) -> Result<M, Error> {
     M::decode(bytes).map_err(|error| Error::corrupt(format!("{what}: {error}")))
 }

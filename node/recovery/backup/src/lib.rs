@@ -39,7 +39,7 @@ pub use manifest::Manifest;
 pub enum Error {
     #[error(transparent)]
     Storage(#[from] rt::storage::Error),
-    /// The backup is incomplete or damaged.
+    /// The backup is incomplete or corrupt.
     #[error("backup {name} is corrupt: {why}")]
     Corrupt { name: String, why: String },
     /// Another version wrote the backup, in another format.

@@ -62,7 +62,7 @@ pub struct VerifiedLog {
     /// Time of the state at that entry, milliseconds since the Unix epoch.
     pub last_ms: u64,
     pub gaps: Vec<Gap>,
-    /// One error for each damaged part.
+    /// One error for each corrupt part.
     pub damaged: Vec<Error>,
 }
 

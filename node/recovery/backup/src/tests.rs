@@ -1,7 +1,7 @@
 //! Backups in a storage in memory.
 #![expect(
     clippy::disallowed_methods,
-    reason = "damages files on purpose, and each test builds the runtime it runs on"
+    reason = "corrupts files on purpose, and each test builds the runtime it runs on"
 )]
 
 mod log;
@@ -195,7 +195,7 @@ async fn fetched_backup_contains_the_snapshot_and_the_keys() {
 }
 
 #[tokio::test]
-async fn every_damaged_byte_of_a_backup_is_found() {
+async fn every_corrupt_byte_of_a_backup_is_found() {
     let world = World::new();
     let made = world.back_up(9, 40, None).await;
     let name = made.object_name();

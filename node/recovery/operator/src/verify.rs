@@ -275,7 +275,7 @@ impl Verifier<'_> {
         found
     }
 
-    /// The hash of a replica's records, or their damage.
+    /// The hash of a replica's records, or their corruption.
     async fn hash_records(
         &self,
         member: &MemberInfo,
@@ -356,8 +356,8 @@ fn at_common_entry<T>(
 }
 
 impl Comparison {
-    /// Runs the scans of the managers' stores, which return the damage. A manager that finds some
-    /// ends, perhaps before it answers. So they run one at a time, the leader's last, and only
+    /// Runs the scans of the managers' stores, which return the corruption. A manager that finds
+    /// some ends, perhaps before it answers. So they run one at a time, the leader's last, and only
     /// while all have passed.
     async fn scan_in_turn(
         &mut self,
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_copies_count_against_a_majority() {
+    fn corrupt_copies_count_against_a_majority() {
         let map = |all: &[(&str, &str)]| all.iter().map(|&(a, b)| (a.into(), b.into())).collect();
         let found = Comparison {
             hashes: map(&[("n0", "a"), ("n1", "a"), ("n2", "b")]),

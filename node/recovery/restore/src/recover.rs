@@ -6,7 +6,7 @@
 //!
 //! Without a majority, only the entries that the best log knows to be committed are certain. The
 //! missing voters may have elected another leader, and committed other entries in place of the
-//! later ones. Then a directory with a damaged log can be the best one, too (`source`).
+//! later ones. Then a directory with a corrupt log can be the best one, too (`source`).
 
 use super::source::{Source, salvage};
 use super::{NewCluster, Unfinished, begin, check_level, chown_to_dir_owner, claim};
@@ -186,7 +186,7 @@ fn is_majority(candidates: &[Candidate], voters: &[NodeId]) -> bool {
             .all(|candidate| candidate.damage.is_none())
 }
 
-/// Gives the files in an old directory to its owner. A damaged one must not end the recovery.
+/// Gives the files in an old directory to its owner. A corrupt one must not end the recovery.
 fn restore_owner(dir: &Path, candidates: &[Candidate]) -> Result<(), String> {
     match chown_to_dir_owner(dir) {
         Err(error)
@@ -271,7 +271,7 @@ pub fn compare(
     knobs: &Knobs,
     journal: &rt::Journal,
 ) -> Result<RecoverySource, String> {
-    // No manager runs that could verify a large store later. A damaged one is rebuilt now.
+    // No manager runs that could verify a large store later. A corrupt one is rebuilt now.
     let knobs = &Knobs {
         store_verify_first_bytes: u64::MAX,
         ..knobs.clone()
@@ -315,13 +315,13 @@ pub fn compare(
     }
     let mut damaged = Vec::new();
     for (dir, _) in &unusable {
-        if let Some((directory, lock)) = open_damaged(dir, knobs) {
+        if let Some((directory, lock)) = open_corrupt(dir, knobs) {
             damaged.push(directory);
             locks.push(lock);
         }
     }
     let voters = best.as_ref().map_or(Ok(Vec::new()), Source::voters)?;
-    let salvaged = best_damaged(
+    let salvaged = best_corrupt(
         &damaged,
         candidates.first(),
         is_majority(&candidates, &voters),
@@ -364,8 +364,8 @@ pub fn compare(
 }
 
 /// A manager's directory without an intact control log.
-struct DamagedDir {
-    /// Where its data is. A manager that has started with the damage has moved it aside.
+struct CorruptDir {
+    /// Where its data is. A manager that has started with the corruption has moved it aside.
     dirs: Dirs,
     member: Option<MemberRef>,
 }
@@ -378,7 +378,7 @@ fn is_of_manager(dirs: &Dirs) -> bool {
 }
 
 /// Locks `dir`, unless it is in use, of another version, or not a manager's.
-fn open_damaged(dir: &Path, knobs: &Knobs) -> Option<(DamagedDir, DirLock)> {
+fn open_corrupt(dir: &Path, knobs: &Knobs) -> Option<(CorruptDir, DirLock)> {
     let mut dirs = Dirs::new(dir);
     if !is_of_manager(&dirs) {
         return None;
@@ -390,13 +390,13 @@ fn open_damaged(dir: &Path, knobs: &Knobs) -> Option<(DamagedDir, DirLock)> {
         dirs = former_data(&dirs, incarnation);
     }
     let member = identity.and_then(|file| file.member());
-    Some((DamagedDir { dirs, member }, lock))
+    Some((CorruptDir { dirs, member }, lock))
 }
 
 /// The best of `damaged`, if it is better than the best `intact` log. Adds to the reasons in
 /// `unusable` what each one has.
-fn best_damaged(
-    damaged: &[DamagedDir],
+fn best_corrupt(
+    damaged: &[CorruptDir],
     intact: Option<&Candidate>,
     is_majority: bool,
     unusable: &mut [(PathBuf, String)],

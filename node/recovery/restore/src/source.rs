@@ -1,7 +1,7 @@
 //! What a forced recovery continues from: a state, and the entries after it.
 //!
 //! An intact log gives both. Without one, [`salvage`] takes the newest intact store or snapshot.
-//! Those hold only committed entries. It adds the log up to its first damage, which is the log
+//! Those hold only committed entries. It adds the log up to its first corruption, which is the log
 //! that this member had at an earlier time.
 
 use super::replay::{Replay, change_conf};
@@ -160,7 +160,7 @@ pub(super) fn salvage(
     })
 }
 
-/// The owner of the log, and its entries up to the first damage.
+/// The owner of the log, and its entries up to the first corruption.
 fn readable_log(dirs: &Dirs, knobs: &Knobs) -> (Option<MemberRef>, GroupLog) {
     let opened = dirs.wal.is_dir();
     let (owner, log) = match opened.then(|| Wal::open(&dirs.wal, wal_options(knobs))) {
@@ -178,7 +178,7 @@ fn readable_log(dirs: &Dirs, knobs: &Knobs) -> (Option<MemberRef>, GroupLog) {
     (owner.as_ref().map(Into::into), log.unwrap_or_default())
 }
 
-/// The store, or a newer snapshot. Both are verified. Those that are damaged or of another cluster
+/// The store, or a newer snapshot. Both are verified. Those that are corrupt or of another cluster
 /// are skipped. Any other error is returned, because the newest state may be intact.
 fn newest_state(dirs: &Dirs, cluster: Option<ClusterId>, knobs: &Knobs) -> Result<State, String> {
     let stored = match Store::open(&dirs.store, knobs) {

@@ -311,7 +311,7 @@ async fn a_log_that_lost_entries_does_not_count_for_a_majority() {
 }
 
 /// Flips a bit in the batch of the log in `dir` that `choose` takes from all of them.
-fn damage_log(dir: &Path, choose: fn(&[wal::InspectedRecord]) -> Option<&wal::InspectedRecord>) {
+fn corrupt_log(dir: &Path, choose: fn(&[wal::InspectedRecord]) -> Option<&wal::InspectedRecord>) {
     let log = Dirs::new(dir).wal;
     let records = wal::inspect(&log).unwrap().items;
     let record = choose(&records).unwrap();
@@ -350,9 +350,9 @@ async fn without_an_intact_log_the_directory_that_gets_furthest_is_used() {
     copy(&dir("n1"), &dir("current"), &all);
     copy(&dir("n1"), &dir("damaged-1"), &all[..3]);
     copy(&dir("damaged-1"), &dir("renamed"), &all[..3]);
-    damage_log(&dir("first"), <[_]>::first);
-    damage_log(&dir("last"), <[_]>::last);
-    damage_log(&dir("n1"), <[_]>::first);
+    corrupt_log(&dir("first"), <[_]>::first);
+    corrupt_log(&dir("last"), <[_]>::last);
+    corrupt_log(&dir("n1"), <[_]>::first);
 
     let (knobs, journal) = (Knobs::default(), real::env("test").unwrap().journal);
     let recovered_keys = |names: &[&str]| {
@@ -383,7 +383,7 @@ async fn without_an_intact_log_the_directory_that_gets_furthest_is_used() {
 }
 
 #[tokio::test]
-async fn older_copies_do_not_hide_the_best_damaged_directory() {
+async fn older_copies_do_not_hide_the_best_corrupt_directory() {
     let home = tempfile::tempdir().unwrap();
     let dir = |name: &str| home.path().join(name);
     let all = ["wal", "store", "snapshots", "identity.json"];
@@ -523,7 +523,7 @@ fn largest_table(dir: &Path) -> Option<PathBuf> {
 }
 
 #[tokio::test]
-async fn recovery_rebuilds_a_large_store_that_is_damaged() {
+async fn recovery_rebuilds_a_large_store_that_is_corrupt() {
     let (old_home, home) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let old = leader(old_home.path()).await;
     for key in 0..20 {

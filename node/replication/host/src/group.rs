@@ -228,8 +228,8 @@ impl<M: StateMachine> Group<M> {
                 if let Some(Err(fault)) = &found {
                     tracing::warn!(%fault, "a snapshot is corrupt and was removed");
                 }
-                let is_damaged = found.map(|found| found.is_err());
-                Input::SnapshotVerified { index, is_damaged }
+                let is_corrupt = found.map(|found| found.is_err());
+                Input::SnapshotVerified { index, is_corrupt }
             }
             GroupResult::EntriesRead(first, entries) => Input::EntriesRead { first, entries },
             GroupResult::EntriesNotRead(first) => Input::EntriesNotRead(first),

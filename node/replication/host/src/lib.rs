@@ -336,7 +336,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_that_cannot_be_read_now_are_not_taken_for_damaged_ones() {
+    fn entries_that_cannot_be_read_now_are_not_taken_for_corrupt_ones() {
         const EIO: i32 = 5;
         const EMFILE: i32 = 24;
         let result = |code| {

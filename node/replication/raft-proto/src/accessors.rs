@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_bytes_are_an_error_with_its_cause() {
+    fn corrupt_bytes_are_an_error_with_its_cause() {
         let error = ConfChangeV2::default()
             .merge_from_bytes(&[0xff; 3])
             .expect_err("not a message");

@@ -61,7 +61,7 @@ pub trait StateMachine: Sized + Send + 'static {
 pub enum LoadError {
     /// No disk space, memory or file descriptor: try again later.
     Shortage(String),
-    /// The state is damaged or missing.
+    /// The state is corrupt or missing.
     Lost(String),
 }
 

@@ -11,16 +11,16 @@
 //! its last entry. After a crash the store is at its last flush, and the replica applies the log
 //! after it.
 //!
-//! - **A store that may be damaged is not used.** Its manifests are checked before fjall reads them
-//!   (fjall does not check them), and every record is read and compared with the state hash: by
-//!   [`Store::open`] if the store is small, otherwise by a [`Verification`] while the node works.
-//!   An unusable store is [`Error::Unusable`]: the caller creates a new one with [`Store::create`]
-//!   and loads the newest snapshot and the log into it.
-//! - **Damage cannot end the node at every start.** A store that several starts did not verify, for
-//!   example because reading it panics, is not opened again. Neither is one after
+//! - **A store that may be corrupted is not used.** Its manifests are checked before fjall reads
+//!   them (fjall does not check them), and every record is read and compared with the state hash:
+//!   by [`Store::open`] if the store is small, otherwise by a [`Verification`] while the node
+//!   works. An unusable store is [`Error::Unusable`]: the caller creates a new one with
+//!   [`Store::create`] and loads the newest snapshot and the log into it.
+//! - **Corruption cannot end the node at every start.** A store that several starts did not verify,
+//!   for example because reading it panics, is not opened again. Neither is one after
 //!   [`Store::mark_corrupt`].
-//! - **A shortage is not damage.** If disk space, memory or file descriptors run out, the result is
-//!   [`Error::Shortage`]: nothing changed, and the caller tries again later.
+//! - **A shortage is not corruption.** If disk space, memory or file descriptors run out, the
+//!   result is [`Error::Shortage`]: nothing changed, and the caller tries again later.
 //! - **Memory is bounded.** The owner runs a [`Flush`] on an I/O thread when a table is full. If
 //!   the next one fills up in the meantime, writes wait.
 //! - **Disk space is bounded.** After a flush, the owner runs the [`Merges`] on another I/O thread.
@@ -120,7 +120,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// True if the store is damaged: call [`Store::mark_corrupt`].
+    /// True if the store is corrupt: call [`Store::mark_corrupt`].
     pub fn is_corruption(&self) -> bool {
         matches!(self, Error::State(error) if error.is_corruption())
     }
@@ -216,7 +216,7 @@ impl Store {
     }
 
     /// Opens the store at its last flush. [`Error::Unusable`] if there is none, or if it is
-    /// damaged; after any other error it is unchanged. Afterwards run its [`Store::verification`].
+    /// corrupt; after any other error it is unchanged. Afterwards run its [`Store::verification`].
     pub fn open(dir: &Path, knobs: &Knobs) -> Result<Self, Error> {
         let failed = |error: std::io::Error| Error::io("open", &error);
         let found = marker::find(dir).map_err(|error| match error.kind() {
@@ -505,8 +505,8 @@ pub struct Verification {
 }
 
 impl Verification {
-    /// If the error is damage, the store must not be used: call [`Store::mark_corrupt`]. Otherwise
-    /// run it again later.
+    /// If the error is corruption, the store must not be used: call [`Store::mark_corrupt`].
+    /// Otherwise run it again later.
     pub fn run(&self) -> Result<(), base::view::Error> {
         let applied = base::view::applied(&self.view)?;
         let applied = applied.ok_or_else(|| base::view::Error::corrupt("there is none"))?;

@@ -22,7 +22,7 @@ const KEYSPACES: &str = "keyspaces";
 /// Names the current manifest of a keyspace.
 const CURRENT: &str = "current";
 
-/// Checks the database at `path`. [`Error::Unusable`] if a file is damaged or missing.
+/// Checks the database at `path`. [`Error::Unusable`] if a file is corrupt or missing.
 pub(super) fn check(path: &Path) -> Result<(), Error> {
     let files = names(path)?;
     // Fjall reads the number of its last write only if there is a journal. Without one it would
@@ -44,7 +44,7 @@ pub(super) fn check(path: &Path) -> Result<(), Error> {
         .try_for_each(|id| check_keyspace(&keyspaces.join(id)))
 }
 
-/// The number of the manifest that the next start would read; none if the file is damaged.
+/// The number of the manifest that the next start would read; none if the file is corrupt.
 pub(super) fn version(keyspace: &Path) -> io::Result<Option<u64>> {
     let current = fs::read(keyspace.join(CURRENT))?;
     let number = current.first_chunk::<8>();

@@ -34,7 +34,7 @@ fn text(starts: u32) -> String {
     format!("{line} {:08x}\n", crc32c::crc32c(line.as_bytes()))
 }
 
-/// Format and number of starts in a line; `None` if the line is damaged. In every format, the
+/// Format and number of starts in a line; `None` if the line is corrupt. In every format, the
 /// second word is the format and the last one the checksum of the others.
 fn parse(text: &str) -> Option<(u32, u32)> {
     let (line, checksum) = text.trim_end().rsplit_once(' ')?;
@@ -65,7 +65,7 @@ pub(super) fn find(dir: &Path) -> io::Result<Option<(PathBuf, u32)>> {
     Ok(found)
 }
 
-/// The text of a marker. `None` if it is missing, damaged or cannot be read.
+/// The text of a marker. `None` if it is missing, corrupt or cannot be read.
 fn read(path: &Path) -> io::Result<Option<String>> {
     let read = fs::metadata(path).and_then(|metadata| match metadata.len() {
         ..=BYTES_MAX => fs::read(path),

@@ -2,7 +2,7 @@
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "damages the store's files on purpose"
+    reason = "corrupts the store's files on purpose"
 )]
 
 use super::*;
@@ -620,7 +620,7 @@ fn stores_and_views_can_move_between_threads() {
 }
 
 #[test]
-fn a_shortage_is_told_from_damage_in_fjall_errors() {
+fn a_shortage_is_told_from_corruption_in_fjall_errors() {
     let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
     let error = Error::fjall("write to", &fjall::Error::Io(full));
     assert!(matches!(error, Error::Shortage { .. }) && !error.is_corruption());

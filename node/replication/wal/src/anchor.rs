@@ -4,7 +4,7 @@
 //! that lost its newest segments would look like a shorter, healthy log. The file has two slots,
 //! which get new claims alternately. An older claim is weaker but never false: it requires segments
 //! that existed and batches that were synced. A bad sector makes a whole page unreadable, so a
-//! second page has a copy of both slots. It is damage only if no slot is intact.
+//! second page has a copy of both slots. It is corruption only if no slot is intact.
 
 use super::disk::{Dir, FileHandle, PAGE_BYTES};
 use super::sector::{SECTOR, u64_at};
@@ -66,7 +66,7 @@ impl Claim {
         slot
     }
 
-    /// The claim in a slot; `None` if the slot is blank or damaged.
+    /// The claim in a slot; `None` if the slot is blank or corrupt.
     fn decode(slot: &[u8]) -> Result<Option<Self>, Error> {
         if sector::u32_at(slot, 0) != crc32c::crc32c(&slot[4..]) || &slot[4..11] != MAGIC {
             return Ok(None);

@@ -200,7 +200,7 @@ mod tests {
             let is_bad = matches!(classify(sector), Sector::Bad);
             assert_eq!(is_bad, (8..16).contains(&place), "sector {place}");
         }
-        // A shortage of file descriptors is an error, not damage.
+        // A shortage of file descriptors is an error, not corruption.
         let short = |_: &mut [u8], _| Err(Errno::MFILE.into());
         assert!(read_by_pages(&mut bytes, short).is_err());
     }

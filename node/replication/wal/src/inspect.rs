@@ -1,4 +1,4 @@
-//! Prints the log in readable form, for debugging. Read-only; works on damaged logs too.
+//! Prints the log in readable form, for debugging. Read-only; works on corrupt logs too.
 
 use super::disk::Dir;
 use super::scan::scan;
@@ -35,7 +35,7 @@ pub struct Inspection {
     pub anchor: String,
     /// Numbers of all segment files, live or not.
     pub files: Vec<u64>,
-    /// Every record before the end or the damage, oldest first.
+    /// Every record before the end or the corruption, oldest first.
     pub items: Vec<InspectedRecord>,
     pub verdict: RecoveryStatus,
 }

@@ -145,7 +145,7 @@ impl Wal {
             tail.update(added, &mut replay.groups);
             Ok(())
         })?;
-        let found = check_damage(found, &mut replay)?;
+        let found = check_corruption(found, &mut replay)?;
         if cfg!(debug_assertions) {
             replay.check_invariants();
         }
@@ -163,7 +163,7 @@ impl Wal {
 }
 
 /// Passes an intact log through, and turns a corrupt one into an error that holds what is readable.
-fn check_damage(found: Scan, replay: &mut Replay) -> Result<Scan, Error> {
+fn check_corruption(found: Scan, replay: &mut Replay) -> Result<Scan, Error> {
     let damage = match &found.verdict {
         RecoveryStatus::Corrupt(damage) => damage.clone(),
         // Every batch can be intact while a group still lacks entries that it needs.

@@ -98,7 +98,7 @@ impl Group {
         Ok(())
     }
 
-    /// Adds entries. A gap is only possible in a damaged log.
+    /// Adds entries. A gap is only possible in a corrupt log.
     fn add_entries(&mut self, entries: &[Entry], segment: u64) -> Result<Effect, String> {
         let first = entries.first().ok_or("no entries in an entries record")?;
         let from = first.index.0;

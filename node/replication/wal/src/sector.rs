@@ -36,7 +36,7 @@ pub(super) struct Header {
 pub(super) enum Sector<'a> {
     /// All zeros: never written, or overwritten with zeros.
     Blank,
-    /// Not zero, with a wrong checksum or an invalid header: damage.
+    /// Not zero, with a wrong checksum or an invalid header: corruption.
     Bad,
     /// Valid checksum, but of this newer format version.
     Newer(u8),
@@ -100,7 +100,7 @@ pub(super) fn frame(payload: &[u8], like: Header, out: &mut Vec<u8>) {
 }
 
 fn frame_sector(part: &[u8], header: Header, out: &mut Vec<u8>) {
-    // `classify` takes any other sector for damage.
+    // `classify` takes any other sector for corruption.
     assert!(header.index < header.count && header.synced < header.batch);
     assert!(part.len() <= PAYLOAD_MAX);
     let length = u16::try_from(part.len()).expect("a part is at most one sector");

@@ -285,11 +285,11 @@ impl Wal {
         );
         let gone: Vec<Segment> = self.segments.drain(..keep).collect();
         self.retention.segments_removed(first);
-        // Twice: the other slot still requires these segments, and counts if this one is damaged.
+        // Twice: the other slot still requires these segments, and counts if this one is corrupt.
         self.write_anchor()?;
         self.write_anchor()?;
         assert_eq!(self.anchor.claim().first_segment, first);
-        // The next opening would report such a gap as damage.
+        // The next opening would report such a gap as corruption.
         debug_assert_eq!(self.retention.check_gaps(), Ok(()));
         let mut recycled = 0;
         let segments = gone.len();

@@ -220,7 +220,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(5_000))]
         #[test]
-        fn damaged_queries_cause_no_panic(
+        fn corrupt_queries_cause_no_panic(
             changes in prop::collection::vec((0..QUERY.len(), any::<u8>()), 1..4),
             length in 0..80usize,
         ) {

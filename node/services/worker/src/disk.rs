@@ -3,15 +3,15 @@
 //!
 //! The file is always replaced as a whole: written to a temporary file, synced, renamed, and the
 //! directory synced. After a power loss either the old or the new file exists. Length and CRC-32C
-//! detect damage; the format is `docs/internals/formats/worker-v1.md`. A damaged file is kept under
-//! another name for inspection, and the worker starts with an empty state and a new incarnation:
-//! managers see that in its registration and replace its tasks. A file with another format version
-//! is refused and stays unchanged.
+//! detect corruption; the format is `docs/internals/formats/worker-v1.md`. A corrupt file is kept
+//! under another name for inspection, and the worker starts with an empty state and a new
+//! incarnation: managers see that in its registration and replace its tasks. A file with another
+//! format version is refused and stays unchanged.
 //!
 //! Next to it are a list of managers, which only speeds up joining the cluster again, the last
 //! known tasks behind published ports, and a list of join tokens that prove nothing any more.
 //!
-//! No input, however damaged, makes the decoder panic. All file operations run on the worker's I/O
+//! No input, however corrupt, makes the decoder panic. All file operations run on the worker's I/O
 //! thread.
 #![expect(
     clippy::disallowed_methods,
@@ -40,7 +40,7 @@ const VERSION: u32 = 1;
 /// Length of the header before the payload.
 const HEADER_BYTES: usize = 24;
 const NAME: &str = "worker.state";
-/// Name of a damaged file. Only the newest one is kept.
+/// Name of a corrupt file. Only the newest one is kept.
 const DAMAGED: &str = "worker.state.damaged";
 /// The list of managers: a JSON array of addresses.
 const MANAGERS: &str = "managers.json";
@@ -109,7 +109,7 @@ impl Error {
 pub enum Decoded {
     /// A complete and consistent state.
     Good(Box<PersistentState>),
-    /// The file is damaged; with the reason.
+    /// The file is corrupt; with the reason.
     Damaged(String),
     /// Another format version.
     OtherVersion(u32),
@@ -204,7 +204,7 @@ impl Disk {
         self.io_thread.run(move || lock_dir(&dir)).await?
     }
 
-    /// Reads the file. If it is missing or damaged, creates an empty state with this `incarnation`.
+    /// Reads the file. If it is missing or corrupt, creates an empty state with this `incarnation`.
     pub async fn open(&self, incarnation: Incarnation) -> Result<Opened, Error> {
         let dir = self.dir.clone();
         self.io_thread.run(move || open(&dir, incarnation)).await?
@@ -261,7 +261,7 @@ impl Disk {
         self.replace(ENDPOINTS, json).await
     }
 
-    /// Hashes of join tokens whose CA was replaced. A damaged list is an error, because the
+    /// Hashes of join tokens whose CA was replaced. A corrupt list is an error, because the
     /// worker would trust those CAs again.
     pub(crate) async fn old_tokens(&self) -> Result<Vec<String>, Error> {
         let path = self.dir.join(OLD_TOKENS);

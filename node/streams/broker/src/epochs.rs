@@ -31,8 +31,8 @@ mod tests {
 
     /// The receiver would store it with a new checksum, and no scrubber could find it any more.
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "damages a file on purpose")]
-    fn a_damaged_leader_epoch_does_not_reach_a_snapshot() {
+    #[expect(clippy::disallowed_methods, reason = "corrupts a file on purpose")]
+    fn a_corrupt_leader_epoch_does_not_reach_a_snapshot() {
         let dir = tempfile::tempdir().unwrap();
         let (mut machine, _) = open(dir.path());
         for (index, epoch) in [(2, 4), (4, 5)] {

@@ -79,7 +79,7 @@ impl ClusterBroker {
 }
 
 /// The batches of `records` for a copy that ends at `from`. Empty batches stand for the offsets
-/// that the primary no longer has. None if they are damaged, or do not continue the copy.
+/// that the primary no longer has. None if they are corrupt, or do not continue the copy.
 fn continuing(from: i64, records: &Records) -> Option<Bytes> {
     let (mut batches, mut end) = (Vec::new(), from);
     let fill = |batches: &mut Vec<u8>, mut offset: i64, next: i64, epoch| {

@@ -25,7 +25,7 @@
 //! - A broker accepts and serves records only with a `lease`, so a removed one stops by itself.
 //! - A leader serves a partition after its own first command was applied. Then it has everything
 //!   that earlier leaders have acknowledged.
-//! - A partition whose files are damaged stops on this node, and gets a new copy from its leader.
+//! - A partition whose files are corrupt stops on this node, and gets a new copy from its leader.
 //!   Its other replicas and all other groups, with the control group, go on.
 
 mod archive;

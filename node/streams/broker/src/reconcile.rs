@@ -372,7 +372,7 @@ impl Reconciler {
             Arc::clone(&self.shared.changes),
         );
         let machine = Arc::new(Mutex::new(machine));
-        // The only founder cannot open a damaged replica, but has got other voters since.
+        // The only founder cannot open a corrupt replica, but has got other voters since.
         let (founders, voters) = (&partition.founders, &partition.voters);
         let can_rejoin = founders.len() == 1 && voters.len() > 1;
         let founders =

@@ -45,8 +45,8 @@ pub(crate) struct Problems {
 #[derive(Debug)]
 struct FailedRead {
     id: ObjectId,
-    /// The position of damage. Then only a read there counts as a success.
-    damaged_at: Option<u64>,
+    /// The position of corruption. Then only a read there counts as a success.
+    corrupt_at: Option<u64>,
     text: String,
 }
 

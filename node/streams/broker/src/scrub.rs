@@ -1,6 +1,6 @@
 //! The scrubber: reads all segments of this node in the background, and compares them with their
 //! checksums. Consumers read only recent records, and only from leaders. Without the scrubber,
-//! damage could stay unknown until the other replicas are lost.
+//! corruption could stay unknown until the other replicas are lost.
 
 use crate::local::lock;
 use crate::shared::Shared;

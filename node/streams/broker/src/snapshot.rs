@@ -371,7 +371,7 @@ pub(crate) mod tests {
 
     /// It would end the replica: retention and clients remove records at any time.
     #[test]
-    fn records_that_are_removed_during_a_snapshot_are_no_damage() {
+    fn records_that_are_removed_during_a_snapshot_are_not_corruption() {
         let dir = tempfile::tempdir().unwrap();
         let mut machine = machine(dir.path());
         for index in 2..20 {

@@ -27,8 +27,8 @@ impl ClusterBroker {
         let partition = &state.partition;
         let start = partition.local_start().max(partition.compaction.end);
         // After the read: a compaction may have changed the batches during it.
-        let is_damaged = matches!(records, RecordsDigest::Damaged(_));
-        if !wanted.is_empty() && wanted.start < start && !is_damaged {
+        let is_corrupt = matches!(records, RecordsDigest::Damaged(_));
+        if !wanted.is_empty() && wanted.start < start && !is_corrupt {
             records = RecordsDigest::Gone;
         }
         let hashes = state.hashes.list().into_iter();

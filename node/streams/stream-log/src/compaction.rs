@@ -153,7 +153,7 @@ impl Pass {
         log.check_kept(rewrite.offsets.start)?;
         let at = log.position_of(self.next);
         (self.piece, self.next) = read_piece(log, self.next)?;
-        // The new segment gets a new checksum, which would hide damage.
+        // The new segment gets a new checksum, which would hide corruption.
         rewrite.checksum = crc32c::crc32c_append(rewrite.checksum, &self.piece);
         let segment = &log.segments[at];
         if self.next >= segment.next {

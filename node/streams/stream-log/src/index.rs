@@ -111,7 +111,7 @@ impl Index {
         out
     }
 
-    /// `None` if the bytes are damaged, or were written by another version. The index can be made
+    /// `None` if the bytes are corrupt, or were written by another version. The index can be made
     /// again from the segment.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Index> {
         let (head, entries) = bytes.split_first_chunk::<HEAD_BYTES>()?;

@@ -12,7 +12,7 @@
 //! # Guarantees
 //!
 //! - After `sync`, `open` with the same offsets returns the same batches, or [`Error::Damaged`].
-//! - Each batch is checked before it is written and when it is read. A damaged batch is never
+//! - Each batch is checked before it is written and when it is read. A corrupt batch is never
 //!   returned. [`StreamLog::scrub`] checks whole segments, also the fields that a batch's own
 //!   checksum does not cover.
 //! - The offsets of batches have no gaps. Where compaction has removed all records, there is an

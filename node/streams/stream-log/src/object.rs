@@ -170,7 +170,7 @@ pub fn find_time(block: &[u8], start: i64, time_ms: i64) -> Option<(i64, i64)> {
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "a test damages a file")]
+#[expect(clippy::disallowed_methods, reason = "a test corrupts a file")]
 mod tests {
     use super::*;
     use crate::Options;
@@ -236,7 +236,7 @@ mod tests {
 
     /// The checksum of a batch does not cover its leader epoch.
     #[test]
-    fn a_damaged_segment_becomes_no_object() {
+    fn a_corrupt_segment_becomes_no_object() {
         let dir = tempfile::tempdir().unwrap();
         let (log, file) = (log(dir.path()), dir.path().join(log_name(0)));
         let mut bytes = std::fs::read(&file).unwrap();

@@ -49,7 +49,7 @@ impl Segment {
     }
 
     /// Opens the segment whose batches end at offset `end`. Reads all batches only if the index is
-    /// missing, damaged or for another end.
+    /// missing, corrupt or for another end.
     pub(crate) fn open(dir: &Dir, base: i64, end: i64) -> Result<Segment, Error> {
         let doing = |source| Error::io("opening a segment", source);
         let file = dir.open(&log_name(base)).map_err(doing)?;
@@ -217,7 +217,7 @@ pub(crate) fn compare_checksums(base: i64, found: u32, expected: u32) -> Result<
     Ok(())
 }
 
-/// The index of a segment as of its last sync; `None` if it is missing or damaged.
+/// The index of a segment as of its last sync; `None` if it is missing or corrupt.
 pub(crate) fn read_index(dir: &Dir, base: i64) -> Result<Option<Index>, Error> {
     match dir.read(&index_name(base)) {
         Ok(bytes) => Ok(bytes

@@ -75,7 +75,7 @@ struct Monitor {
     state: ReplicaState,
     leader_seen_at: Instant,
     saved_at: Instant,
-    has_removed_damaged: bool,
+    has_removed_corrupt: bool,
 }
 
 pub(crate) async fn run(context: Arc<Context>, replica: Arc<Replica>) {
@@ -87,7 +87,7 @@ pub(crate) async fn run(context: Arc<Context>, replica: Arc<Replica>) {
         state: ReplicaState::Behind,
         leader_seen_at: clock.now(),
         saved_at: clock.now(),
-        has_removed_damaged: false,
+        has_removed_corrupt: false,
     };
     loop {
         let pause = monitor.check().await.unwrap_or_else(|error| {
@@ -240,7 +240,7 @@ impl Monitor {
         let is_in_the_way = context.leader(group) != NodeId(0)
             && context.report.borrow().disk_free_bytes < context.knobs.disk_low_bytes * 4;
         if (is_current_voter || is_in_the_way)
-            && !std::mem::replace(&mut self.has_removed_damaged, true)
+            && !std::mem::replace(&mut self.has_removed_corrupt, true)
         {
             let dir = context.dir.clone();
             let job = context

@@ -1,5 +1,5 @@
 //! `debug wal`: prints the write-ahead log in a data directory, read-only. Exit code 7 if it is
-//! damaged.
+//! corrupt.
 
 use crate::os;
 use cli::args::Output;

@@ -202,7 +202,7 @@ impl ControlState {
         }
     }
 
-    /// The words for an error, which ends the node. The next start must not use a damaged store.
+    /// The words for an error, which ends the node. The next start must not use a corrupt store.
     fn describe(&self, error: &store::Error) -> String {
         if error.is_corruption()
             && let Some(store) = self.store()

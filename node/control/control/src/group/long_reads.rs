@@ -41,7 +41,7 @@ const LAG_MAX: u64 = 1_000;
 /// Pause before the store is verified again, after memory or file descriptors ran out.
 const VERIFY_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Reports to the event loop that a read found the store damaged.
+/// Reports to the event loop that a read found the store corrupt.
 pub(super) struct CorruptionReporter {
     group: GroupId,
     results: mpsc::Sender<TaskResult>,
@@ -55,12 +55,12 @@ impl CorruptionReporter {
         if let Err(ReadError::State(error)) = found
             && error.is_corruption()
         {
-            // If the queue is full, the next read reports the damage.
+            // If the queue is full, the next read reports the corruption.
             self.results.try_send(self.result(error)).ok();
         }
     }
 
-    /// Reports damage that nothing else may find.
+    /// Reports corruption that nothing else may find.
     async fn report(self, error: base::view::Error) {
         // The event loop may have ended.
         self.results.send(self.result(&error)).await.ok();

@@ -414,7 +414,7 @@ impl Control {
         }
     }
 
-    /// After a failure: if the store was found damaged, the next start rebuilds it.
+    /// After a failure: if the store was found corrupt, the next start rebuilds it.
     pub(crate) async fn abandon_corrupt_store(&mut self) {
         if !self.group.files.is_state_corrupt() {
             return;

@@ -110,7 +110,7 @@ mod tests {
 
     /// N-F11.
     #[test]
-    fn a_record_that_the_state_hash_does_not_cover_is_damage() {
+    fn a_record_that_the_state_hash_does_not_cover_is_corruption() {
         let genesis = |id| {
             state::genesis(&state::Genesis {
                 cluster_id: ClusterId(7),

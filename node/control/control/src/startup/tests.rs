@@ -1,7 +1,7 @@
 //! Startup after every kind of data loss and interruption. Real files; no network.
 #![expect(
     clippy::disallowed_methods,
-    reason = "damages data directories on purpose"
+    reason = "corrupts data directories on purpose"
 )]
 
 mod interrupted;
@@ -230,7 +230,7 @@ fn any_trace_of_a_member_prevents_a_bootstrap() {
     assert_eq!(snapshot::list(&dir.dirs.snapshots).unwrap().len(), 1);
     dir.start_without_data();
 
-    // Only a directory with damaged data, and an identity file without a loss.
+    // Only a directory with corrupt data, and an identity file without a loss.
     let mut dir = TestDir::new();
     fs::create_dir(dir.dir.path().join("damaged-00000000000000aa")).unwrap();
     write_identity_file(&dir.dirs, &IdentityFile::fresh("n1", Incarnation(0xaa))).unwrap();
@@ -337,7 +337,7 @@ fn a_log_identifies_its_member_without_the_identity_file() {
 }
 
 #[test]
-fn an_identity_file_without_a_format_is_damaged() {
+fn an_identity_file_without_a_format_is_corrupt() {
     let mut dir = TestDir::member();
     fs::write(&dir.dirs.identity, "{}").unwrap();
     assert_eq!(dir.start_as_member(), Incarnation(1));
@@ -456,14 +456,14 @@ fn a_log_that_lost_acknowledged_entries_is_never_used_again() {
 }
 
 #[test]
-fn a_damaged_log_is_moved_aside_with_its_snapshots() {
+fn a_corrupt_log_is_moved_aside_with_its_snapshots() {
     let mut dir = TestDir::member();
     snapshot_of(&dir.dirs.snapshots, CLUSTER, 1, 1);
     let segment = dir.dirs.wal.join("00000000000000000001.wal");
     let mut bytes = fs::read(&segment).unwrap();
     bytes[100] ^= 1;
     fs::write(&segment, bytes).unwrap();
-    // A single-node cluster keeps everything as it is, and reports the damage at each start.
+    // A single-node cluster keeps everything as it is, and reports the corruption at each start.
     for _ in 0..2 {
         let error = dir.start_as("n1", true).err().unwrap();
         assert!(error.contains("no other member is configured"), "{error}");
@@ -570,8 +570,9 @@ fn recover_from_bootstrap(dir: &mut TestDir) -> (Index, String) {
     (rebuilt.applied, logged)
 }
 
-/// Damages the records of a snapshot: the damage is only found when the file is read to its end.
-fn damage_snapshot(dirs: &Dirs, index: u64) {
+/// Corrupts the records of a snapshot: the corruption is only found when the file is read to its
+/// end.
+fn corrupt_snapshot(dirs: &Dirs, index: u64) {
     let path = dirs.snapshots.join(snapshot::file_name(index, 2));
     let mut bytes = fs::read(&path).unwrap();
     let at = bytes.len() - 50;
@@ -581,11 +582,11 @@ fn damage_snapshot(dirs: &Dirs, index: u64) {
 }
 
 #[test]
-fn an_older_snapshot_is_used_if_the_newest_is_damaged() {
+fn an_older_snapshot_is_used_if_the_newest_is_corrupt() {
     let mut dir = TestDir::member();
     snapshot_of(&dir.dirs.snapshots, CLUSTER, 30, 2);
     snapshot_of(&dir.dirs.snapshots, CLUSTER, 42, 2);
-    damage_snapshot(&dir.dirs, 42);
+    corrupt_snapshot(&dir.dirs, 42);
     let (rebuilt, logged) = recover_with_log(&mut dir, 42, 28);
     let Ok(RecoveredData { applied, log, .. }) = rebuilt else {
         panic!("the older one is intact: {logged}");
@@ -599,7 +600,7 @@ fn an_older_snapshot_is_used_if_the_newest_is_damaged() {
     );
 
     // There is no older snapshot than the first one, but the log goes back to the bootstrap.
-    damage_snapshot(&dir.dirs, 30);
+    corrupt_snapshot(&dir.dirs, 30);
     let (rebuilt, logged) = recover_with_log(&mut dir, 30, 2);
     let Ok(RecoveredData { applied, log, .. }) = rebuilt else {
         panic!("the log is complete: {logged}");
@@ -615,7 +616,7 @@ fn the_old_store_stays_until_a_snapshot_is_verified() {
     let mut dir = TestDir::member();
     snapshot_of(&dir.dirs.snapshots, CLUSTER, 20, 2);
     snapshot_of(&dir.dirs.snapshots, CLUSTER, 42, 2);
-    damage_snapshot(&dir.dirs, 42);
+    corrupt_snapshot(&dir.dirs, 42);
     let old = dir.dirs.store.join("db-7");
     fs::create_dir_all(&old).unwrap();
     let (rebuilt, _) = recover_with_log(&mut dir, 42, 28);

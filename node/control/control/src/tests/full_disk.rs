@@ -3,7 +3,7 @@
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_macros,
-    reason = "mounts a small disk, fills it, and damages files on purpose"
+    reason = "mounts a small disk, fills it, and corrupts files on purpose"
 )]
 
 use crate::testing::Running;

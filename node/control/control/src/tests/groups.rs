@@ -147,7 +147,7 @@ async fn groups_are_independent_survive_a_restart_and_leave_nothing_when_removed
 }
 
 #[tokio::test]
-async fn a_group_with_damaged_snapshots_gets_its_state_from_the_leader() {
+async fn a_group_with_corrupt_snapshots_gets_its_state_from_the_leader() {
     const GROUP: GroupId = GroupId(1);
     let home = tempfile::tempdir().unwrap();
     let knobs = Knobs {
@@ -263,7 +263,7 @@ async fn gets_state(node: &Running, group: GroupId, timeout: Duration) -> bool {
 
 /// Regression of `streams-deleted-segments`, seed 6: each missing segment doubled the pause.
 #[tokio::test]
-async fn several_reports_about_one_damaged_state_do_not_delay_its_repair() {
+async fn several_reports_about_one_corrupt_state_do_not_delay_its_repair() {
     const GROUP: GroupId = GroupId(1);
     let home = tempfile::tempdir().unwrap();
     let nodes = start_three_with(home.path(), &Knobs::default()).await;
@@ -584,7 +584,7 @@ fn damage(log: &Path) {
 
 /// The manager still votes and writes. Its groups stay closed: it does not know its votes in them.
 #[tokio::test]
-async fn a_damaged_log_of_groups_leaves_the_control_group_alone() {
+async fn a_corrupt_log_of_groups_leaves_the_control_group_alone() {
     const GROUP: GroupId = GroupId(1);
     let home = tempfile::tempdir().unwrap();
     let nodes = start_three(home.path()).await;
@@ -607,7 +607,7 @@ async fn a_damaged_log_of_groups_leaves_the_control_group_alone() {
             open(node, GROUP).await;
         }
         propose(&nodes[1..], GROUP, "b=y").await;
-        // The damaged one is needed for a majority of the control group.
+        // The corrupt one is needed for a majority of the control group.
         stop(nodes.remove(2)).await;
         wait_for_status(&nodes[0], |status| status.leader.0 != 0).await;
         let clock = real::env("clock").unwrap().clock;

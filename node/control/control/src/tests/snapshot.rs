@@ -1,5 +1,5 @@
-//! A manager with a damaged snapshot, a damaged store or a full disk. Real files.
-#![expect(clippy::disallowed_methods, reason = "damages files on purpose")]
+//! A manager with a corrupt snapshot, a corrupt store or a full disk. Real files.
+#![expect(clippy::disallowed_methods, reason = "corrupts files on purpose")]
 
 use crate::testing::Running;
 use crate::tests::cluster::free;
@@ -87,7 +87,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     paths.flat_map(below).collect()
 }
 
-#[expect(clippy::disallowed_types, reason = "damages a file in its place")]
+#[expect(clippy::disallowed_types, reason = "corrupts a file in its place")]
 fn damage(path: &Path) {
     use std::os::unix::fs::FileExt;
     let file = fs::OpenOptions::new().write(true).open(path).unwrap();
@@ -112,7 +112,7 @@ async fn a_snapshot_counts_although_an_old_file_cannot_be_removed() {
 }
 
 #[tokio::test]
-async fn a_damaged_store_ends_the_node_and_is_rebuilt() {
+async fn a_corrupt_store_ends_the_node_and_is_rebuilt() {
     for by_read in [false, true] {
         let home = tempfile::tempdir().unwrap();
         let node = single_node(home.path(), small(), None).await;
@@ -236,7 +236,7 @@ async fn free_space_is_checked_while_a_snapshot_is_written() {
 }
 
 #[tokio::test]
-async fn a_leader_replaces_a_damaged_snapshot_for_a_joining_member() {
+async fn a_leader_replaces_a_corrupt_snapshot_for_a_joining_member() {
     let (home, env) = (tempfile::tempdir().unwrap(), real::env("n1").unwrap());
     let addresses = [free(), free()];
     let knobs = Knobs {

@@ -462,7 +462,7 @@ fn current_key(key: &[u8]) -> Bytes {
 }
 
 #[test]
-fn a_damaged_record_is_an_error_not_a_panic() {
+fn a_corrupt_record_is_an_error_not_a_panic() {
     let mut m = TestState::new();
     m.op(Op::Put(put("a", "1")));
     let mut writes = Writes::default();

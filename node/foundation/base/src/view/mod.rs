@@ -25,7 +25,7 @@ pub enum Error {
     /// The store failed.
     #[error("the store cannot be read: {why}")]
     Unreadable { why: String },
-    /// The store is not damaged, but lacks memory or file descriptors at the moment.
+    /// The store is not corrupt, but lacks memory or file descriptors at the moment.
     #[error("the store cannot be read at the moment: {why}")]
     Shortage { why: String },
     /// The store returned something that the state machine never wrote.
@@ -34,7 +34,7 @@ pub enum Error {
         /// Which record, and what is wrong with it.
         why: String,
     },
-    /// Another version wrote this state, in another format. It is not damaged.
+    /// Another version wrote this state, in another format. It is not corrupt.
     #[error("{}", refusal("the state", *format, *known))]
     OtherFormat {
         format: u32,
@@ -164,7 +164,7 @@ pub fn record_key(family: u8, numbers: &[u64], tail: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// Reads the eight-byte number at `at`; zero if it is missing (a damaged key, which the state hash
+/// Reads the eight-byte number at `at`; zero if it is missing (a corrupt key, which the state hash
 /// detects).
 pub fn number(key: &[u8], at: usize) -> u64 {
     let bytes = key.get(at..at + 8).and_then(|slice| slice.try_into().ok());

@@ -274,9 +274,9 @@ fn credentials_are_replaced_on_disk() {
     assert!(path.symlink_metadata().unwrap().is_file());
 }
 
-/// A damaged file, certificate or request gives an error or the same contents, never a panic.
+/// A corrupt file, certificate or request gives an error or the same contents, never a panic.
 #[test]
-fn damage_is_no_panic() {
+fn corruption_is_no_panic() {
     let credentials = Cluster::new(1).issue("manager/1", NOW_MS);
     let (file, certificate) = (credentials.to_pem(), credentials.certificate().der());
     let request = SigningRequest::create(credentials.key(), &[]);

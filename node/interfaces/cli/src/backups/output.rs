@@ -73,8 +73,8 @@ pub(crate) fn verified(verified: &Verified) -> CommandOutput {
         damaged.join("\n") + "\n"
     };
     text += &transactions_warning(manifest);
-    let damaged_parts: Vec<String> = log.damaged.iter().map(ToString::to_string).collect();
-    for why in &damaged_parts {
+    let corrupt_parts: Vec<String> = log.damaged.iter().map(ToString::to_string).collect();
+    for why in &corrupt_parts {
         text += &format!("archived log: {why}\n");
     }
     let mut gaps = Vec::new();
@@ -95,7 +95,7 @@ pub(crate) fn verified(verified: &Verified) -> CommandOutput {
         log.last.0 - index.0
     );
     json["log"] = json!({
-        "last_entry": log.last, "last_ms": log.last_ms, "gaps": gaps, "damaged": damaged_parts,
+        "last_entry": log.last, "last_ms": log.last_ms, "gaps": gaps, "damaged": corrupt_parts,
     });
     let mut answer = CommandOutput::of_check(json, text, damaged.is_empty() && log.is_intact());
     let chosen = Vec::from_iter(manifest.volumes.iter().map(|stored| stored.name.clone()));

@@ -108,7 +108,7 @@ impl ReadError {
             ReadError::Compacted { .. } => Code::Compacted,
             ReadError::FutureRevision { .. } => Code::FutureRevision,
             // A node without data is too old for any request, but only temporarily and without
-            // damage.
+            // corruption.
             ReadError::State(Error::NoState) | ReadError::Installing => Code::TooStale,
             ReadError::State(Error::Shortage { .. }) => Code::Overloaded,
             ReadError::State(_) => Code::Poisoned,

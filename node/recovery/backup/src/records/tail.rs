@@ -36,7 +36,7 @@ struct Catalog {
     pieces: BTreeMap<u64, Vec<(PartName, Piece)>>,
     /// Oldest first, each with the time at which it was begun.
     cuts: Vec<(PartName, Span, u64)>,
-    /// The last damaged part, unless a cut follows it.
+    /// The last corrupt part, unless a cut follows it.
     damage: Option<String>,
 }
 

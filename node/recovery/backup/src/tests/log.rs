@@ -29,7 +29,7 @@ async fn archive(world: &World, cluster: u64, indexes: RangeInclusive<u64>) -> S
 }
 
 #[tokio::test]
-async fn log_is_restorable_up_to_its_first_gap_or_damage() {
+async fn log_is_restorable_up_to_its_first_gap_or_corruption() {
     let world = World::new();
     let backup = world.back_up(1, 10, None).await;
     let verify = async || verify_log(&world.storage, &backup).await.unwrap();

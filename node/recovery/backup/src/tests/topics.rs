@@ -77,7 +77,7 @@ async fn a_partition_ends_at_its_checkpoint_and_merged_gaps_are_cut() {
 }
 
 #[tokio::test]
-async fn gaps_and_damaged_batches_are_not_stored() {
+async fn gaps_and_corrupt_batches_are_not_stored() {
     let mut damaged = pair(12);
     *damaged.last_mut().unwrap() ^= 1;
     for (second, why) in [(pair(14), "offsets 14 to 15"), (damaged, "checksum")] {
@@ -88,7 +88,7 @@ async fn gaps_and_damaged_batches_are_not_stored() {
 }
 
 #[tokio::test]
-async fn any_damaged_or_missing_object_names_its_partition() {
+async fn any_corrupt_or_missing_object_names_its_partition() {
     let world = World::new();
     let manifest = world
         .back_up_topic(5, &[10, 12, 14, 16, 18].map(pair))

@@ -31,7 +31,7 @@ pub enum Verified {
     Readable {
         manifest: Box<Manifest>,
         bytes: u64,
-        /// An error for each damaged partition or volume.
+        /// An error for each corrupt partition or volume.
         damaged: Vec<String>,
         log: VerifiedLog,
     },

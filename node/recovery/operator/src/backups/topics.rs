@@ -421,7 +421,7 @@ pub(crate) async fn find(
 }
 
 /// Downloads and verifies all partitions of a backup, and their archive. Returns an error for each
-/// damaged one, and for a gap that no newer backup covers.
+/// corrupt one, and for a gap that no newer backup covers.
 pub(crate) async fn verify(storage: &Storage, manifest: &Manifest) -> Result<Vec<String>, Error> {
     let mut topics = StoredTopics::list(storage, manifest).await.map_err(local)?;
     let mut own = topics.clone();
@@ -444,7 +444,7 @@ pub(crate) async fn verify(storage: &Storage, manifest: &Manifest) -> Result<Vec
     Ok(damaged)
 }
 
-/// Downloads all partitions. Returns an error for each damaged one.
+/// Downloads all partitions. Returns an error for each corrupt one.
 pub(super) async fn find_corruption(topics: &StoredTopics) -> Result<Vec<String>, Error> {
     let mut damaged = Vec::new();
     for partition in &topics.partitions {

@@ -2,7 +2,7 @@
 //! at any point.
 //!
 //! All functions block: they run on I/O threads. Only one process at a time uses a directory;
-//! damaged data is moved aside for inspection, never removed.
+//! corrupt data is moved aside for inspection, never removed.
 
 #[cfg(any(test, feature = "testing"))]
 pub mod faults;
@@ -182,7 +182,7 @@ pub const RECOVERY_FILE: &str = "recovery.json";
 /// The file with the alerts that a manager has sent while it could not write to the log.
 pub const ALERTS_FILE: &str = "alerts.json";
 
-/// Prefix of the directories that hold damaged data.
+/// Prefix of the directories that hold corrupt data.
 const QUARANTINE_PREFIX: &str = "damaged-";
 
 /// Whether a name in a data directory is the node's own. Other files in the directory must stay as

@@ -117,8 +117,8 @@ fn move_contents(dirs: &Dirs, volume: &Path, incarnation: Incarnation) -> io::Re
     names.retain(|name| !name.starts_with(QUARANTINE_PREFIX));
     let aside = aside_in(volume, incarnation);
     create_aside(dirs, volume, &aside)?;
-    // Backwards, so that the anchor of a log goes before its segments: without it they are damage.
-    // With it, some of them could look like a whole log.
+    // Backwards, so that the anchor of a log goes before its segments: without it they are
+    // corruption. With it, some of them could look like a whole log.
     for name in names.iter().rev() {
         dirs.run(&[
             Step::Rename(&volume.join(name), &aside.join(name)),
@@ -141,7 +141,7 @@ pub fn rename_foreign_snapshots(
         let other = match file.meta {
             Ok(meta) => meta.cluster_id,
             // An error before anything is changed: after a downgrade the node's own data would look
-            // damaged.
+            // corrupt.
             Err(error @ snapshot::Error::OtherFormat { .. }) => return Err(error.to_string()),
             Err(_) => continue,
         };

@@ -1,8 +1,8 @@
 //! The log of all groups besides the control group.
 //!
-//! It has its own files and I/O threads. Whatever happens to it, a full disk, slow syncs or damage,
-//! the control group goes on to vote and to write. The node opens it after its start, or when it
-//! gets its first group.
+//! It has its own files and I/O threads. Whatever happens to it, a full disk, slow syncs or
+//! corruption, the control group goes on to vote and to write. The node opens it after its start,
+//! or when it gets its first group.
 //!
 //! If the log fails, all its groups stop on this node. After a pause it is opened again, as after a
 //! restart, and the owner of the groups opens them again. If it has lost something that this node
@@ -408,8 +408,8 @@ mod tests {
     }
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "damages files on purpose")]
-    fn a_damaged_identity_file_costs_no_log_and_a_missing_directory_is_noticed() {
+    #[expect(clippy::disallowed_methods, reason = "corrupts files on purpose")]
+    fn a_corrupt_identity_file_costs_no_log_and_a_missing_directory_is_noticed() {
         let dir = tempfile::tempdir().unwrap();
         let place = place(dir.path(), 5);
         let (group, state) = (GroupId(1), wal::HardState::default());

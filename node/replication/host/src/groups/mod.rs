@@ -87,7 +87,7 @@ pub enum GroupCall {
     ForceSoleVoter(Term),
     /// Lets the state machine save its state.
     Save,
-    /// A read has found the state damaged.
+    /// A read has found the state corrupt.
     Corrupt(String),
     Status(Reply<GroupStatus>),
 }
@@ -439,7 +439,7 @@ impl Groups {
         self.tell(group, GroupCall::Save).await
     }
 
-    /// Reports that a read has found the state of `group` damaged. If another member has it, this
+    /// Reports that a read has found the state of `group` corrupt. If another member has it, this
     /// one gets it from there.
     pub async fn report_corruption(&self, group: GroupId, found: String) -> Result<(), Error> {
         self.tell(group, GroupCall::Corrupt(found)).await

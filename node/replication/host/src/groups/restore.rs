@@ -5,7 +5,7 @@
 //! state and configuration, and with an empty log after [`BOOTSTRAP_POSITION`]. A member that is
 //! added later begins with nothing and gets a snapshot.
 //!
-//! If all snapshots of a member are damaged, its log is still intact. So it keeps its vote and what
+//! If all snapshots of a member are corrupt, its log is still intact. So it keeps its vote and what
 //! it has acknowledged, and requests a snapshot from the leader.
 
 use crate::BOOTSTRAP_POSITION;
@@ -90,7 +90,7 @@ pub(crate) fn restore<M: StateMachine>(
         None => GroupLog::default(),
     };
     let first = first_position(&log, founders);
-    // A crash while a snapshot was installed leaves a damaged state, but also the snapshot.
+    // A crash while a snapshot was installed leaves a corrupt state, but also the snapshot.
     let (saved, unreadable) = match lock(machine).load_saved(first.is_ok()) {
         Ok(saved) => (saved, None),
         Err(LoadError::Lost(reason)) => (None, Some(reason)),
@@ -186,7 +186,8 @@ fn install_newest<M: StateMachine>(
     };
     for meta in snapshots.iter().filter(fits) {
         let path = dir.join(snapshot::file_name(meta.index.0, meta.term.0));
-        // An installation finds later damage, too. Then it fails, and the next attempt verifies.
+        // An installation finds later corruption, too. Then it fails, and the next attempt
+        // verifies.
         let was_verified = lock(verified).remove(&path);
         let checked = if was_verified {
             Ok(())
@@ -420,7 +421,7 @@ mod tests {
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the test damages a file")]
+    #[expect(clippy::disallowed_methods, reason = "the test corrupts a file")]
     #[test]
     fn a_snapshot_that_waits_for_space_is_verified_once() {
         let (dir, verified) = (tempfile::tempdir().unwrap(), VerifiedFiles::default());

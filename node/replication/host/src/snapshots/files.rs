@@ -105,7 +105,7 @@ pub struct SnapshotFiles {
     replacements_completed: u64,
     /// Generation of the state that the snapshot is taken from.
     taken_from: u64,
-    /// True if the current state was found damaged.
+    /// True if the current state was found corrupt.
     is_state_corrupt: bool,
     /// True from the loss of the state until a snapshot has replaced it.
     is_state_lost: bool,
@@ -140,9 +140,9 @@ impl SnapshotFiles {
         self.replacements_started + self.replacements_completed
     }
 
-    /// Whether a read in the state of `generation` found damage in the current state: the replica
-    /// could not compact its log, and would return wrong reads. False if the read was from an
-    /// earlier generation, whose files are removed.
+    /// Whether a read in the state of `generation` found corruption in the current state: the
+    /// replica could not compact its log, and would return wrong reads. False if the read was from
+    /// an earlier generation, whose files are removed.
     pub(crate) fn is_corruption_of(&mut self, generation: u64) -> bool {
         let is_current = self.replacements_started == self.replacements_completed
             && generation == self.generation();
@@ -150,7 +150,7 @@ impl SnapshotFiles {
         is_current
     }
 
-    /// The damage because of which a snapshot could not be taken, if the state is damaged.
+    /// The corruption because of which a snapshot could not be taken, if the state is corrupt.
     pub(crate) fn state_corruption(&mut self, error: &snapshot::Error) -> Option<String> {
         match error {
             snapshot::Error::State(error) if error.is_corruption() => self
@@ -160,7 +160,7 @@ impl SnapshotFiles {
         }
     }
 
-    /// Whether the node ends because its state was found damaged.
+    /// Whether the node ends because its state was found corrupt.
     pub fn is_state_corrupt(&self) -> bool {
         self.is_state_corrupt
     }
@@ -290,7 +290,7 @@ impl SnapshotFiles {
         });
     }
 
-    /// Verifies the snapshot file with this index and term. Removes it if it is damaged: otherwise
+    /// Verifies the snapshot file with this index and term. Removes it if it is corrupt: otherwise
     /// it would count as a kept snapshot.
     pub fn verify(&self, host: &Host, group: GroupId, index: Index, term: Term) {
         let path = self.dir.join(snapshot::file_name(index.0, term.0));
@@ -375,7 +375,7 @@ fn remove_after(dir: &Path, last: Index) -> Result<(), snapshot::Error> {
     Ok(())
 }
 
-/// The listed files that are not damaged. An error if memory or file descriptors ran out: the file
+/// The listed files that are not corrupt. An error if memory or file descriptors ran out: the file
 /// may be intact.
 fn readable(
     listed: Result<Vec<snapshot::ListedSnapshot>, snapshot::Error>,
@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_opened_now_is_not_taken_for_a_damaged_one() {
+    fn a_file_that_cannot_be_opened_now_is_not_taken_for_a_corrupt_one() {
         const EIO: i32 = 5;
         const EMFILE: i32 = 24;
         let error = |code| snapshot::Error::Io {

@@ -174,7 +174,7 @@ impl Log {
         self.snapshot = Some(snapshot);
     }
 
-    /// Removes the snapshot because its file is damaged.
+    /// Removes the snapshot because its file is corrupt.
     pub fn clear_snapshot(&mut self) {
         self.snapshot = None;
     }

@@ -105,7 +105,7 @@ pub enum Input<M: StateMachine> {
     /// The newest snapshot file was verified. Unknown if it could not be read now.
     SnapshotVerified {
         index: Index,
-        is_damaged: Option<bool>,
+        is_corrupt: Option<bool>,
     },
     /// This snapshot could not be read for a follower.
     SnapshotUnreadable(Index),

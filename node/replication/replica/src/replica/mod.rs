@@ -246,8 +246,8 @@ impl<M: StateMachine> Replica<M> {
             Input::DiskChecked(report) => self.on_disk_checked(report, now),
             Input::LogHeld { log_bytes } => self.on_log_held(log_bytes, now),
             Input::SnapshotTaken(result) => self.on_snapshot_taken(result, now),
-            Input::SnapshotVerified { index, is_damaged } => {
-                self.on_snapshot_verified(index, is_damaged, now);
+            Input::SnapshotVerified { index, is_corrupt } => {
+                self.on_snapshot_verified(index, is_corrupt, now);
             }
             Input::SnapshotUnreadable(index) => self.verify_snapshot(index),
             Input::SnapshotFetched { message, is_here } => {

@@ -212,7 +212,7 @@ impl Transfers {
     }
 
     /// Gives up the transfer to `to`. True if the whole file was sent: then the file may be
-    /// damaged.
+    /// corrupt.
     pub(super) fn remove(&mut self, to: NodeId) -> bool {
         self.0
             .remove(&to)

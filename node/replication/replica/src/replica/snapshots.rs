@@ -51,7 +51,7 @@ pub(super) struct Snapshots {
     /// Size of the newest snapshot, bytes.
     newest_bytes: u64,
     /// Last entry in the previous snapshot. The log on disk goes back to it, because the newest
-    /// file may turn out to be damaged.
+    /// file may turn out to be corrupted.
     previous: Index,
     /// Bytes of log kept below the newest snapshot.
     kept_bytes: u64,
@@ -91,7 +91,7 @@ pub(super) struct Snapshots {
     /// True if the older snapshot must be removed, provided that the newest is intact: there is no
     /// space for the next one, or the log must become shorter.
     must_remove_older: bool,
-    /// True if the only snapshot was damaged, until there is another one.
+    /// True if the only snapshot was corrupted, until there is another one.
     must_replace: bool,
     /// True if an older snapshot may have stayed because it was being sent.
     has_held_older: bool,
@@ -647,12 +647,12 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Handles the result of a verification. A damaged snapshot is withdrawn, and a new one
+    /// Handles the result of a verification. A corrupt snapshot is withdrawn, and a new one
     /// replaces it.
     pub(super) fn on_snapshot_verified(
         &mut self,
         index: Index,
-        is_damaged: Option<bool>,
+        is_corrupt: Option<bool>,
         now: Instant,
     ) {
         self.snapshots.verifying = false;
@@ -660,7 +660,7 @@ impl<M: StateMachine> Replica<M> {
         if index != self.snapshots.newest {
             return;
         }
-        match is_damaged {
+        match is_corrupt {
             Some(true) => {
                 self.core.log_mut().clear_snapshot();
                 self.snapshots.must_replace = self.snapshots.previous == index;

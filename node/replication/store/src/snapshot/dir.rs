@@ -91,7 +91,7 @@ pub fn check_free_space(dir: &Path, bytes: u64, spare: u64) -> Result<(), Error>
     }
 }
 
-/// Removes a damaged snapshot.
+/// Removes a corrupt snapshot.
 pub fn discard(path: &Path) -> Result<(), Error> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

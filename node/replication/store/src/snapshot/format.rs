@@ -14,7 +14,7 @@ use raft::eraftpb::ConfState;
 
 /// The first bytes of every snapshot; the last one is the version.
 pub(super) const MAGIC: [u8; 8] = *b"SEASNAP\x01";
-/// Versions that future programs may write. Other values of this byte are damage.
+/// Versions that future programs may write. Other values of this byte are corruption.
 pub(super) const NEWER: std::ops::RangeInclusive<u8> = 2..=9;
 /// Bytes of a frame before its payload.
 pub(super) const FRAME_BYTES: usize = 9;

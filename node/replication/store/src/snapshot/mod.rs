@@ -10,7 +10,7 @@
 //! names, [`list`] and [`remove_old`]; `transfer`, reading chunks of a file for another node, and
 //! the [`Receiver`] that assembles them.
 //!
-//! Invariants: no input, however damaged, makes a reader panic or allocate more memory than the
+//! Invariants: no input, however corrupt, makes a reader panic or allocate more memory than the
 //! file is long. The records of a file that passes [`verify`] match its state hash. All functions
 //! block: call them on an I/O thread.
 //!
@@ -62,10 +62,10 @@ pub enum Error {
         path: PathBuf,
         source: std::io::Error,
     },
-    /// The file is incomplete or damaged.
+    /// The file is incomplete or corrupt.
     #[error("{} is not a valid snapshot: {why}", path.display())]
     Invalid { path: PathBuf, why: String },
-    /// Another version wrote the file, in another format. It is not damaged.
+    /// Another version wrote the file, in another format. It is not corrupt.
     #[error("{}: {why}", path.display())]
     OtherFormat { path: PathBuf, why: String },
     /// The chunk does not continue the bytes received so far.
@@ -76,7 +76,7 @@ pub enum Error {
         /// Offset of the chunk.
         got: u64,
     },
-    /// The state to write is damaged.
+    /// The state to write is corrupt.
     #[error(transparent)]
     State(#[from] base::view::Error),
     /// The store to load into failed.
@@ -94,7 +94,7 @@ impl Error {
         }
     }
 
-    /// True if the file itself is damaged or missing, so that a retry would fail again. Other
+    /// True if the file itself is corrupt or missing, so that a retry would fail again. Other
     /// errors are temporary: a full disk, or a lack of memory or file descriptors.
     pub fn is_file_corrupt(&self) -> bool {
         match self {

@@ -1,9 +1,9 @@
-//! Snapshot files: round trips, every kind of damage, the committed fixture, and interrupted
+//! Snapshot files: round trips, every kind of corruption, the committed fixture, and interrupted
 //! transfers.
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "reads and damages snapshot files on purpose"
+    reason = "reads and corrupts snapshot files on purpose"
 )]
 
 use super::*;
@@ -146,7 +146,7 @@ fn every_flipped_bit_and_truncation_is_detected() {
 }
 
 #[test]
-fn a_damaged_state_is_not_written_as_a_snapshot() {
+fn a_corrupt_state_is_not_written_as_a_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let mut memory = some_state(20);
     let mut writes = Writes::default();
@@ -220,7 +220,7 @@ fn a_transfer_resumes_after_an_interruption() {
 }
 
 #[test]
-fn a_damaged_transfer_is_removed() {
+fn a_corrupt_transfer_is_removed() {
     let (_from, path, _) = state_and_snapshot(100);
     let to = tempfile::tempdir().unwrap();
     let offer = offer(&path);
@@ -247,7 +247,7 @@ fn a_transfer_of_a_newer_format_is_removed() {
 }
 
 #[test]
-fn a_flipped_bit_in_the_version_is_damage() {
+fn a_flipped_bit_in_the_version_is_corruption() {
     let (_dir, path, _) = state_and_snapshot(10);
     let mut bytes = fs::read(&path).unwrap();
     for bit in 0..8 {
@@ -319,7 +319,7 @@ fn fixture(state_format: u32) -> PathBuf {
 
 /// Fields of its records have other names now. Read as defaults, they would change the state.
 #[test]
-fn snapshot_with_format_1_is_refused_and_does_not_count_as_damaged() {
+fn snapshot_with_format_1_is_refused_and_does_not_count_as_corrupt() {
     let error = verify(&fixture(1)).unwrap_err();
     assert!(!error.is_file_corrupt());
     let text = error.to_string();

@@ -155,7 +155,7 @@ impl Receiver {
     }
 
     /// Verifies the whole file and renames it to its final name. An unusable file is removed, so
-    /// that the transfer starts again. That includes a file of another format: damage to the
+    /// that the transfer starts again. That includes a file of another format: corruption of the
     /// version number looks the same. It also includes a file whose sync failed: the next sync
     /// would report no error, although data is missing on the disk.
     pub fn finish(self) -> Result<(Meta, PathBuf), Error> {

@@ -2,7 +2,7 @@
 //!
 //! The images before and after show which sectors those are. Synced batches must be recovered
 //! exactly, unsynced ones as a whole number of batches, and the log must never be reported as
-//! damaged.
+//! corrupt.
 
 use super::*;
 

@@ -4,7 +4,7 @@
 use super::*;
 use crate::disk::PAGE_BYTES;
 
-fn open_or_damage(path: &Path) -> Result<Recovered, Corruption> {
+fn open_or_corruption(path: &Path) -> Result<Recovered, Corruption> {
     match Wal::open(path, options()) {
         Ok((_, recovered)) => Ok(recovered),
         Err(Error::Corrupt(damaged)) => Err(damaged.damage),
@@ -33,7 +33,7 @@ fn synced_log(path: &Path) -> (Image, Vec<(String, usize)>) {
 }
 
 #[test]
-fn every_flipped_byte_of_synced_data_is_damage() {
+fn every_flipped_byte_of_synced_data_is_corruption() {
     let dir = temp_dir();
     let (original, damaged) = (dir.path().join("life"), dir.path().join("hurt"));
     let (good, live) = synced_log(&original);
@@ -46,7 +46,7 @@ fn every_flipped_byte_of_synced_data_is_damage() {
             let at = sector * SECTOR + chance.below(SECTOR as u64) as usize;
             bytes[at] ^= 1 << chance.below(8);
             fs::write(damaged.join(name), &bytes).unwrap();
-            let found = open_or_damage(&damaged).expect_err("a flipped bit was not detected");
+            let found = open_or_corruption(&damaged).expect_err("a flipped bit was not detected");
             assert_eq!(segment::name(found.segment), *name);
         }
         fs::write(damaged.join(name), &good[name]).unwrap();
@@ -55,7 +55,7 @@ fn every_flipped_byte_of_synced_data_is_damage() {
 }
 
 #[test]
-fn flips_anywhere_are_damage_or_change_nothing() {
+fn flips_anywhere_are_corruption_or_change_nothing() {
     let dir = temp_dir();
     let (original, damaged) = (dir.path().join("life"), dir.path().join("hurt"));
     let (good, _) = synced_log(&original);
@@ -70,7 +70,7 @@ fn flips_anywhere_are_damage_or_change_nothing() {
         let at = chance.below(bytes.len() as u64) as usize;
         bytes[at] ^= 1 << chance.below(8);
         restore(&damaged, &image);
-        match open_or_damage(&damaged) {
+        match open_or_corruption(&damaged) {
             Err(_) => seen += 1,
             Ok(recovered) => {
                 assert_eq!(recovered.groups, expected.groups, "{name} {at}");
@@ -80,7 +80,7 @@ fn flips_anywhere_are_damage_or_change_nothing() {
                 let (mut wal, _) = open(&damaged);
                 wal.append_and_sync(&[hard_state(0, 10, 10)]).unwrap();
                 drop(wal);
-                open_or_damage(&damaged).expect("the log became damaged later");
+                open_or_corruption(&damaged).expect("the log became damaged later");
             }
         }
     }
@@ -88,7 +88,7 @@ fn flips_anywhere_are_damage_or_change_nothing() {
 }
 
 #[test]
-fn a_bad_sector_after_the_end_is_damage_only_where_a_batch_could_have_been() {
+fn a_bad_sector_after_the_end_is_corruption_only_where_a_batch_could_have_been() {
     let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     wal.append_and_sync(&[genesis(1)]).unwrap();
@@ -103,7 +103,7 @@ fn a_bad_sector_after_the_end_is_damage_only_where_a_batch_could_have_been() {
             let mut image = torn.clone();
             image.get_mut(&segment::name(number)).unwrap()[at * SECTOR + 100] ^= 1;
             restore(dir.path(), &image);
-            let found = open_or_damage(dir.path()).err();
+            let found = open_or_corruption(dir.path()).err();
             let expected = (number, (at * SECTOR) as u64);
             assert_eq!(
                 found.map(|damage| (damage.segment, damage.offset)),
@@ -116,7 +116,7 @@ fn a_bad_sector_after_the_end_is_damage_only_where_a_batch_could_have_been() {
 
 /// Files are reused only under greater numbers, so the disk wrote it to the wrong place.
 #[test]
-fn a_sector_of_a_later_segment_at_the_end_is_damage() {
+fn a_sector_of_a_later_segment_at_the_end_is_corruption() {
     let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     wal.append_and_sync(&[genesis(1)]).unwrap();
@@ -136,7 +136,7 @@ fn a_sector_of_a_later_segment_at_the_end_is_damage() {
         image.get_mut(&segment::name(1)).unwrap()[SECTOR..][..SECTOR].copy_from_slice(&foreign);
         restore(dir.path(), &image);
         assert_eq!(
-            open_or_damage(dir.path()).is_err(),
+            open_or_corruption(dir.path()).is_err(),
             is_corruption,
             "{number}"
         );
@@ -144,7 +144,7 @@ fn a_sector_of_a_later_segment_at_the_end_is_damage() {
 }
 
 #[test]
-fn a_lost_write_in_front_of_synced_data_is_damage() {
+fn a_lost_write_in_front_of_synced_data_is_corruption() {
     let dir = temp_dir();
     let (original, damaged) = (dir.path().join("life"), dir.path().join("hurt"));
     let (good, live) = synced_log(&original);
@@ -155,12 +155,12 @@ fn a_lost_write_in_front_of_synced_data_is_damage() {
         let range = sector * SECTOR..(sector + 1) * SECTOR;
         image.get_mut(name).unwrap()[range].fill(0);
         restore(&damaged, &image);
-        open_or_damage(&damaged).expect_err("a lost write was not detected");
+        open_or_corruption(&damaged).expect_err("a lost write was not detected");
     }
 }
 
 #[test]
-fn the_loss_of_any_segment_is_damage() {
+fn the_loss_of_any_segment_is_corruption() {
     let dir = temp_dir();
     let (original, damaged) = (dir.path().join("life"), dir.path().join("hurt"));
     let (good, live) = synced_log(&original);
@@ -170,14 +170,14 @@ fn the_loss_of_any_segment_is_damage() {
         let mut image = good.clone();
         image.remove(name);
         restore(&damaged, &image);
-        open_or_damage(&damaged).expect_err("a lost segment was not detected");
+        open_or_corruption(&damaged).expect_err("a lost segment was not detected");
         image.insert(name.clone(), vec![0; SEGMENT as usize]);
         restore(&damaged, &image);
-        open_or_damage(&damaged).expect_err("a zeroed segment was not detected");
+        open_or_corruption(&damaged).expect_err("a zeroed segment was not detected");
         image.insert(name.clone(), good[name][..SECTOR].to_vec());
         restore(&damaged, &image);
         if good[name][SECTOR..2 * SECTOR].iter().any(|byte| *byte != 0) {
-            open_or_damage(&damaged).expect_err("a truncated segment was not detected");
+            open_or_corruption(&damaged).expect_err("a truncated segment was not detected");
         }
     }
 }
@@ -197,7 +197,7 @@ fn continue_with_segments_of(path: &Path, bytes: u64) -> String {
 }
 
 #[test]
-fn a_newest_segment_that_was_cut_short_is_damage() {
+fn a_newest_segment_that_was_cut_short_is_corruption() {
     let (dir, damaged) = (temp_dir(), temp_dir());
     trimmed_log(dir.path());
     // A recycled file, then new ones of other sizes.
@@ -208,12 +208,12 @@ fn a_newest_segment_that_was_cut_short_is_damage() {
         drop(Wal::open(dir.path(), Options::new(4 * SEGMENT)).unwrap());
         for good in [written, image(dir.path())] {
             restore(damaged.path(), &good);
-            open_or_damage(damaged.path()).unwrap();
+            open_or_corruption(damaged.path()).unwrap();
             for length in [SECTOR, 2 * SECTOR + 100, bytes as usize - 1] {
                 let mut image = good.clone();
                 image.get_mut(&name).unwrap().truncate(length);
                 restore(damaged.path(), &image);
-                let found = open_or_damage(damaged.path()).expect_err("a cut was not detected");
+                let found = open_or_corruption(damaged.path()).expect_err("a cut was not detected");
                 assert_eq!(segment::name(found.segment), name);
             }
         }
@@ -221,22 +221,22 @@ fn a_newest_segment_that_was_cut_short_is_damage() {
 }
 
 #[test]
-fn a_spare_that_was_cut_short_is_no_damage() {
+fn a_spare_that_was_cut_short_is_not_corruption() {
     let dir = temp_dir();
     continue_with_segments_of(dir.path(), SEGMENT);
     fs::write(dir.path().join(segment::name(2)), [0; SECTOR]).unwrap();
-    open_or_damage(dir.path()).unwrap();
+    open_or_corruption(dir.path()).unwrap();
 }
 
 /// Flips a bit in both copies of a slot of the anchor.
-fn damage_slot(anchor: &mut [u8], slot: usize) {
+fn corrupt_slot(anchor: &mut [u8], slot: usize) {
     for page in anchor.chunks_mut(PAGE_BYTES) {
         page[slot * SECTOR + 20] ^= 1;
     }
 }
 
 #[test]
-fn one_unreadable_page_of_the_anchor_is_no_damage() {
+fn one_unreadable_page_of_the_anchor_is_not_corruption() {
     let dir = temp_dir();
     trimmed_log(dir.path());
     let good = image(dir.path());
@@ -245,7 +245,7 @@ fn one_unreadable_page_of_the_anchor_is_no_damage() {
         // As `read_all` returns it.
         damaged.get_mut("anchor").unwrap()[page * PAGE_BYTES..][..PAGE_BYTES].fill(0xff);
         restore(dir.path(), &damaged);
-        open_or_damage(dir.path()).unwrap();
+        open_or_corruption(dir.path()).unwrap();
         let repaired = &image(dir.path())["anchor"];
         assert!(repaired[..PAGE_BYTES] == repaired[PAGE_BYTES..], "{page}");
     }
@@ -261,36 +261,36 @@ fn an_outdated_copy_of_the_anchor_does_not_count_and_hides_no_trim() {
     let mut mixed = image(dir.path());
     mixed.get_mut("anchor").unwrap()[PAGE_BYTES..].copy_from_slice(&outdated);
     restore(dir.path(), &mixed);
-    open_or_damage(dir.path()).unwrap();
+    open_or_corruption(dir.path()).unwrap();
     mixed.get_mut("anchor").unwrap()[..PAGE_BYTES].fill(0xff);
     restore(dir.path(), &mixed);
-    open_or_damage(dir.path()).expect_err("the copy requires trimmed segments");
+    open_or_corruption(dir.path()).expect_err("the copy requires trimmed segments");
 }
 
 #[test]
-fn a_lost_anchor_is_damage_and_one_bad_slot_is_not() {
+fn a_lost_anchor_is_corruption_and_one_bad_slot_is_not() {
     let dir = temp_dir();
-    let (original, damaged_dir) = (dir.path().join("life"), dir.path().join("hurt"));
+    let (original, corrupt_dir) = (dir.path().join("life"), dir.path().join("hurt"));
     let (good, _) = synced_log(&original);
     let (_, intact) = open(&original);
     let mut image = good.clone();
     image.remove("anchor");
-    restore(&damaged_dir, &image);
-    let Err(Error::Corrupt(damaged)) = Wal::open(&damaged_dir, options()) else {
+    restore(&corrupt_dir, &image);
+    let Err(Error::Corrupt(damaged)) = Wal::open(&corrupt_dir, options()) else {
         panic!("a lost anchor was not detected")
     };
     assert_eq!(damaged.damage.segment, 0);
     assert_eq!(damaged.groups_before_corruption(), &intact.groups);
     assert_eq!(damaged.genesis(), Some(&intact.genesis.unwrap()));
     image.insert("anchor".to_owned(), vec![0; 2 * SECTOR]);
-    restore(&damaged_dir, &image);
-    open_or_damage(&damaged_dir).expect_err("a zeroed anchor was not detected");
+    restore(&corrupt_dir, &image);
+    open_or_corruption(&corrupt_dir).expect_err("a zeroed anchor was not detected");
     for slot in 0..2 {
         let mut bytes = good["anchor"].clone();
-        damage_slot(&mut bytes, slot);
+        corrupt_slot(&mut bytes, slot);
         image.insert("anchor".to_owned(), bytes);
-        restore(&damaged_dir, &image);
-        let recovered = open_or_damage(&damaged_dir).unwrap();
+        restore(&corrupt_dir, &image);
+        let recovered = open_or_corruption(&corrupt_dir).unwrap();
         assert_eq!(recovered.verdict, RecoveryStatus::Clean);
     }
 }
@@ -309,15 +309,15 @@ fn trimmed_log(path: &Path) {
 }
 
 #[test]
-fn one_bad_slot_of_the_anchor_is_no_damage_after_a_trim() {
+fn one_bad_slot_of_the_anchor_is_not_corruption_after_a_trim() {
     let dir = temp_dir();
     trimmed_log(dir.path());
     let good = image(dir.path());
     for slot in 0..2 {
         let mut image = good.clone();
-        damage_slot(image.get_mut("anchor").unwrap(), slot);
+        corrupt_slot(image.get_mut("anchor").unwrap(), slot);
         restore(dir.path(), &image);
-        open_or_damage(dir.path()).unwrap();
+        open_or_corruption(dir.path()).unwrap();
     }
 }
 
@@ -360,17 +360,17 @@ fn random_files_never_panic() {
             ("anchor".to_owned(), noise[..1024].to_vec()),
         ]);
         restore(dir.path(), &image);
-        open_or_damage(dir.path()).expect_err("noise is not a log");
+        open_or_corruption(dir.path()).expect_err("noise is not a log");
         inspect(dir.path()).unwrap();
     }
 }
 
 #[test]
-fn an_anchor_with_a_bad_inode_is_damage_but_a_shortage_is_not() {
+fn an_anchor_with_a_bad_inode_is_corruption_but_a_shortage_is_not() {
     let dir = temp_dir();
     synced_log(dir.path());
     INJECTED.set(Some(("open", "anchor".to_owned(), Errno::UCLEAN)));
-    assert_eq!(open_or_damage(dir.path()).unwrap_err().segment, 0);
+    assert_eq!(open_or_corruption(dir.path()).unwrap_err().segment, 0);
     INJECTED.set(Some(("open", "anchor".to_owned(), Errno::MFILE)));
     let opened = Wal::open(dir.path(), options());
     assert!(matches!(opened, Err(Error::Open { .. })));

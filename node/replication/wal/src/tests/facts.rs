@@ -462,7 +462,7 @@ fn a_new_segment_size_applies_to_new_segments() {
 }
 
 #[test]
-fn a_damaged_log_can_be_set_aside() {
+fn a_corrupt_log_can_be_set_aside() {
     let dir = temp_dir();
     let path = dir.path().join("wal");
     for round in 1..=2 {

@@ -2,7 +2,7 @@
 //! its files.
 #![expect(
     clippy::disallowed_methods,
-    reason = "the tests copy and damage the log's files"
+    reason = "the tests copy and corruption the log's files"
 )]
 
 mod crash;

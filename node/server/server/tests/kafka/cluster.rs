@@ -505,7 +505,7 @@ async fn a_replica_that_is_far_behind_gets_the_segments() {
 
 impl Cluster<'_> {
     /// Changes a byte of the first segment of the topic `a` on its leader. Returns the leader.
-    async fn damage_leader(&self) -> usize {
+    async fn corrupt_leader(&self) -> usize {
         let leader = self.metadata("a").await.partitions[0].leader_id;
         let leader = self.with_id(leader).unwrap();
         let (name, group) = (&self.members[leader].name, self.group("a"));
@@ -539,15 +539,15 @@ impl Cluster<'_> {
     }
 }
 
-/// The leader finds the damage when it writes a snapshot for a follower. Its replica continues
+/// The leader finds the corruption when it writes a snapshot for a follower. Its replica continues
 /// without the state, and the next leader sends that.
 #[tokio::test]
-async fn damaged_records_do_not_end_a_manager() {
+async fn corrupt_records_do_not_end_a_manager() {
     let home = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(home.path(), small_log()).await;
     let behind = cluster.stop_follower().await;
     cluster.fill(10).await;
-    let leader = cluster.damage_leader().await;
+    let leader = cluster.corrupt_leader().await;
     cluster.fill(60).await;
     cluster.restart(behind).await;
     cluster.wait_for_copy(behind).await;
@@ -558,13 +558,13 @@ async fn damaged_records_do_not_end_a_manager() {
 
 /// Another replica has the records that a consumer wants.
 #[tokio::test]
-async fn a_consumer_gets_the_records_that_are_damaged_on_the_leader() {
+async fn a_consumer_gets_the_records_that_are_corrupt_on_the_leader() {
     let home = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(home.path(), small_log()).await;
     cluster.create("a", 1).await;
     cluster.produce("a", "first", NONE).await;
     cluster.fill(10).await;
-    let damaged = cluster.damage_leader().await;
+    let damaged = cluster.corrupt_leader().await;
     assert_eq!(cluster.read("a").await[..2].len(), 2);
     cluster.wait_for_state(damaged).await;
     cluster.read_without_each_other(damaged).await;
@@ -573,7 +573,7 @@ async fn a_consumer_gets_the_records_that_are_damaged_on_the_leader() {
 
 /// Nobody reads from a follower.
 #[tokio::test]
-async fn the_scrubber_finds_and_repairs_damage_on_a_follower() {
+async fn the_scrubber_finds_and_repairs_corruption_on_a_follower() {
     let home = tempfile::tempdir().unwrap();
     let knobs = Knobs {
         stream_scrub_pause: Duration::from_millis(200),
@@ -626,7 +626,7 @@ async fn a_coordinator_without_majority_returns_no_offsets() {
 
 /// Its log still counts for the majority, and the leader sends the records.
 #[tokio::test]
-async fn a_damaged_copy_is_replaced() {
+async fn a_corrupt_copy_is_replaced() {
     let home = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(home.path(), small_log()).await;
     let damaged = cluster.leave_behind().await;

@@ -586,7 +586,7 @@ async fn files_written_by_a_container_cannot_block_its_worker() {
 }
 
 #[tokio::test]
-async fn a_damaged_blob_is_refused() {
+async fn a_corrupt_blob_is_refused() {
     let worker = TestWorker::new();
     worker
         .registry

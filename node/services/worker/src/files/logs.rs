@@ -38,7 +38,7 @@ const WORTH_BYTES_MIN: u64 = 64 << 10;
 /// Checks for new lines before a file is truncated. Without a limit, the log of a task that writes
 /// constantly would never be truncated.
 const LAST_LOOKS_MAX: usize = 8;
-/// The end of the year 9999. A damaged file may have later times, which cannot be printed.
+/// The end of the year 9999. A corrupt file may have later times, which cannot be printed.
 const WALL_US_MAX: u64 = 253_402_300_799_000_000;
 
 /// An output stream of a task.

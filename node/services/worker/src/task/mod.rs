@@ -344,7 +344,7 @@ impl Task {
 
     /// Panics if a step has left something undone that is due, or has gone back from `before`.
     fn check_step(&self, before: &Observation, now_ms: u64, timing: &Timing) {
-        // The next start of the worker would take its file for damaged.
+        // The next start of the worker would take its file for corrupt.
         assert!(self.is_consistent());
         assert!(before.state == self.state || before.state.may_become(self.state));
         // The number identifies a process, also after a restart of the worker.

@@ -358,7 +358,7 @@ async fn managers_are_remembered_across_restarts() {
     let text = std::fs::read_to_string(cluster.dir().join("managers.json")).unwrap();
     let managers: Vec<String> = serde_json::from_str(&text).unwrap();
     assert_eq!(managers.len(), 2);
-    // A damaged list must not prevent the start.
+    // A corrupt list must not prevent the start.
     std::fs::write(cluster.dir().join("managers.json"), "{").unwrap();
     let worker = cluster.start().await;
     let before = cluster.beats();

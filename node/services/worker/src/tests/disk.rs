@@ -1,4 +1,4 @@
-//! Tests of the worker's file, with damage.
+//! Tests of the worker's file, with corruption.
 #![expect(
     clippy::disallowed_methods,
     reason = "tests run on a runtime of their own, against real files and processes"
@@ -62,7 +62,7 @@ fn a_written_state_can_be_read() {
 }
 
 #[test]
-fn another_version_is_distinguished_from_damage() {
+fn another_version_is_distinguished_from_corruption() {
     let mut bytes = encode(&full());
     bytes[8] = 3;
     assert!(
@@ -121,7 +121,7 @@ async fn file_of_another_version_is_refused_unchanged() {
 }
 
 #[test]
-fn an_inconsistent_state_counts_as_damage() {
+fn an_inconsistent_state_counts_as_corruption() {
     let text = String::from_utf8(encode(&full())[24..].to_vec()).unwrap();
     let payload = text.replacen("\"state\":\"preparing\"", "\"state\":\"failed\"", 1);
     assert_ne!(payload, text);
@@ -130,7 +130,7 @@ fn an_inconsistent_state_counts_as_damage() {
 }
 
 #[tokio::test]
-async fn a_damaged_file_is_kept_and_a_new_incarnation_begins() {
+async fn a_corrupt_file_is_kept_and_a_new_incarnation_begins() {
     let root = tempfile::tempdir().unwrap();
     let disk = Disk::new(io_thread(), root.path().join("worker"));
     let path = |name: &str| root.path().join("worker").join(name);

@@ -1,4 +1,4 @@
-//! Tests of the worker: the life cycle of one task, properties in a model, damaged files, and real
+//! Tests of the worker: the life cycle of one task, properties in a model, corrupt files, and real
 //! processes.
 
 mod agent;

@@ -246,7 +246,7 @@ impl Reader {
                 self.is_slow.store(false, Ordering::Relaxed);
                 lock(&local.problems).read.take_if(|failed| {
                     let is_here = |at| (failed.id, at) == (id, part.bytes.start);
-                    failed.damaged_at.is_none_or(is_here)
+                    failed.corrupt_at.is_none_or(is_here)
                 });
                 sender.send_replace(Some(bytes));
                 return;
@@ -270,7 +270,7 @@ impl Reader {
         }
         *failed = Some(FailedRead {
             id,
-            damaged_at: is_corruption.then_some(part.bytes.start),
+            corrupt_at: is_corruption.then_some(part.bytes.start),
             text,
         });
     }

@@ -351,7 +351,7 @@ fn merging_does_not_keep_old_records_from_retention() {
 }
 
 #[test]
-fn damage_gets_no_new_checksum() {
+fn corruption_gets_no_new_checksum() {
     let (dir, model) = (tempfile::tempdir().unwrap(), with_keys([1, 2, 2]));
     let mut log = model.log(dir.path(), 4_096);
     let mut files = image(dir.path());

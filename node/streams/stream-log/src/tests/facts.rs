@@ -1,4 +1,4 @@
-//! One fact per test: reading, times, retention, damage, and formats.
+//! One fact per test: reading, times, retention, corruption, and formats.
 
 use super::*;
 use crate::batch::{Header, check_new};
@@ -157,7 +157,7 @@ fn a_changed_byte_is_never_served() {
 }
 
 #[test]
-fn a_lost_segment_is_damage() {
+fn a_lost_segment_is_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let (path, damaged) = (dir.path().join("log"), dir.path().join("hurt"));
     let mut log = filled(&path, 100, 50);
@@ -222,7 +222,7 @@ proptest! {
 }
 
 #[test]
-fn scrubbing_reads_each_byte_once_and_continues_after_damage() {
+fn scrubbing_reads_each_byte_once_and_continues_after_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = StreamLog::open(dir.path(), SMALL, 0..0).unwrap();
     for offset in 0..40 {
@@ -243,7 +243,7 @@ fn scrubbing_reads_each_byte_once_and_continues_after_damage() {
         }
     };
     assert_eq!(round(&mut log), (log.bytes(), 0));
-    // Appends and retention during a round are no damage.
+    // Appends and retention during a round are not corruption.
     for offset in 40..80 {
         log.scrub(500).unwrap();
         log.append(&batch(offset, 1, 10, 0)).unwrap();

@@ -1,7 +1,7 @@
 //! Tests of the segment files, against a model that keeps all batches in memory.
 #![expect(
     clippy::disallowed_methods,
-    reason = "the tests copy and damage the files"
+    reason = "the tests copy and corruption the files"
 )]
 
 mod compaction;

@@ -15,7 +15,7 @@ impl Streams {
     }
 
     /// Each restored partition is a new group. So it needs nothing of the old replicas, which may
-    /// be damaged or lost.
+    /// be corrupted or lost.
     pub(super) fn begin_restore(
         &mut self,
         name: &str,

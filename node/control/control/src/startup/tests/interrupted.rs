@@ -1,4 +1,4 @@
-//! A member gives up its data, with a fault at each step; and damage to the identity file.
+//! A member gives up its data, with a fault at each step; and corruption of the identity file.
 
 use super::*;
 use host::datadir::entry_names;
@@ -71,7 +71,7 @@ fn for_each_fault(steps_min: usize, check: impl Fn(usize, Fault) -> bool) {
     }
 }
 
-/// Damages the log, or undoes that. Does nothing if its segment is gone.
+/// Corrupts the log, or undoes that. Does nothing if its segment is gone.
 fn flip_log(dirs: &Dirs) {
     let segment = dirs.wal.join("00000000000000000001.wal");
     if let Ok(mut bytes) = fs::read(&segment) {
@@ -280,7 +280,7 @@ fn make_identity_unreadable(dir: &TestDir) {
 }
 
 #[test]
-fn damage_to_the_identity_file_does_not_stop_a_member() {
+fn corruption_to_the_identity_file_does_not_stop_a_member() {
     let mut dir = full_member(false);
     let (note, good) = (dir.note(), fs::read(&dir.dirs.identity).unwrap());
     for bit in 0..good.len() * 8 {

@@ -203,7 +203,7 @@ impl Cluster {
             "snapshot" => self.step(number(1), Input::TakeSnapshot),
             // Removes everything from the memory of a node that followers could still need.
             "release" => self.step(number(1), Input::ReleaseMemory),
-            // Damages an entry in the log of a node.
+            // Corrupts an entry in the log of a node.
             "damage" => {
                 let node = self.nodes.get_mut(&number(1)).unwrap();
                 node.disk.entries.retain(|entry| entry.index != number(2));

@@ -83,10 +83,10 @@ fn a_full_disk_removes_the_older_file_if_there_is_one_and_the_newest_is_intact()
             transfers.begin(NodeId(2), Index(4), NOW);
         }
         on_disk(&mut replica, found(&[(7, 1), (4, 1)]));
-        let mut free_space = |is_damaged| {
+        let mut free_space = |is_corrupt| {
             assert_eq!(on_disk(&mut replica, Input::FreeSpace), "verify 7");
             let index = Index(7);
-            on_disk(&mut replica, Input::SnapshotVerified { index, is_damaged })
+            on_disk(&mut replica, Input::SnapshotVerified { index, is_corrupt })
         };
         assert_eq!(free_space(None), "");
         if is_being_sent {
@@ -131,13 +131,13 @@ fn a_later_save_trims_the_log_and_removes_a_file_only_if_there_is_one() {
 }
 
 #[test]
-fn the_only_file_is_replaced_after_damage_even_if_the_first_attempt_fails() {
+fn the_only_file_is_replaced_after_corruption_even_if_the_first_attempt_fails() {
     let mut replica = restarted::<false>();
     on_disk(&mut replica, found(&[(7, 1), (4, 1)]));
     on_disk(&mut replica, Input::FreeSpace);
-    for is_damaged in [Some(false), Some(true)] {
+    for is_corrupt in [Some(false), Some(true)] {
         let index = Index(7);
-        on_disk(&mut replica, Input::SnapshotVerified { index, is_damaged });
+        on_disk(&mut replica, Input::SnapshotVerified { index, is_corrupt });
     }
     on_disk(
         &mut replica,

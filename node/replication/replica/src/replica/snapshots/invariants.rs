@@ -34,7 +34,7 @@ impl<M: StateMachine> Replica<M> {
             );
         }
         if !M::SAVES_STATE && self.knobs.snapshots_kept > 1 {
-            // The newest file may turn out to be damaged.
+            // The newest file may turn out to be corrupted.
             assert!(released <= self.snapshots.previous);
         }
     }

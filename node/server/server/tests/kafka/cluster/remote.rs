@@ -189,7 +189,7 @@ async fn records_outlive_their_local_copies_and_their_leader() {
 }
 
 #[tokio::test]
-async fn a_failing_store_loses_nothing_and_serves_no_damage() {
+async fn a_failing_store_loses_nothing_and_serves_no_corruption() {
     let home = tempfile::tempdir().unwrap();
     let (cluster, store) = Cluster::with_store(home.path()).await;
     cluster.write_offsets(0..30).await;

@@ -5,7 +5,7 @@ use crate::files::space::{Resource, Shortage};
 use std::os::unix::fs::MetadataExt;
 
 #[tokio::test]
-async fn an_image_damaged_by_a_power_loss_is_created_again() {
+async fn an_image_corrupted_by_a_power_loss_is_created_again() {
     let worker = TestWorker::new();
     let first = worker
         .registry

@@ -1,4 +1,4 @@
-//! An image registry in memory, which can be slow, damaged or down.
+//! An image registry in memory, which can be slow, corrupt or down.
 
 use crate::container::image::Digest;
 use bytes::Bytes;
