@@ -35,7 +35,7 @@ async function inspect(name, height = 1300) {
 }
 
 await page.goto(`file://${dir}/rehearsal.html`);
-assert.match(await text("h1"), /^One failure can take down web, .* and the entrance, and lose data of db/);
+assert.match(await text("h1"), /^One failure can take down web, .* and the ingress, and lose data of db/);
 assert.match(await text("#advice"), /search run on more machines/);
 await inspect("rehearsal", Math.ceil((await page.locator(".notes").boundingBox()).y) + 24);
 await page.getByRole("button", { name: "A machine loses power" }).click();
@@ -56,7 +56,7 @@ assert.match(await text("#story"), /shop-web: [^\n]*\d+ requests failed/);
 await inspect("worst");
 
 await page.goto(`file://${dir}/rack-loss.html`);
-assert.match(await text("#story"), /lost power.*marked down.*web: short of copies[^\n]*4 of 6\), no call failed/s);
+assert.match(await text("#story"), /lost power.*marked down.*web: degraded[^\n]*4 of 6\), no request failed/s);
 await inspect("rack-loss", 1200);
 const chartHeight = () => frame().then(() => page.locator("#chart").evaluate((chart) => chart.height));
 const withTasks = await chartHeight();
@@ -92,7 +92,7 @@ await page.locator("#chart").click({ position: { x: 400, y: 165 } });
 assert.match(await text("#detail"), /at \d/i);
 await shot("busy");
 
-// Processor time, so that a busy machine does not fail the test.
+// CPU time, so that a busy machine does not fail the test.
 const session = await page.context().newCDPSession(page);
 await session.send("Performance.enable", { timeDomain: "threadTicks" });
 const used = async () =>

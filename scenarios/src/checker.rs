@@ -294,7 +294,7 @@ impl Checker {
             Checker::Predictions => "true predictions",
             Checker::Drain => "drains complete",
             Checker::KnownProcesses => "known processes",
-            Checker::Calls => "no failed calls",
+            Checker::Calls => "no failed requests",
             Checker::Delivery => "delivery of requests",
             Checker::Connections => "lasting connections",
             Checker::WorkerDurability => "durable worker state",
@@ -349,7 +349,7 @@ impl Checker {
             Checker::GroupOffsets => "offsets of consumer groups",
             Checker::BrokerAnswers => "answers of brokers",
             Checker::Partitions => "available partitions",
-            Checker::Copies => "equal copies",
+            Checker::Copies => "equal replicas",
             Checker::GroupSettles => "groups settle",
             Checker::Rebalances => "no needless rebalances",
             Checker::Machines => "roles of machines",
@@ -360,7 +360,7 @@ impl Checker {
             Checker::WriterLease => "one lease per volume",
             Checker::FloatingIp => "one holder of the floating IP",
             Checker::Prepared => "prepared before the stop",
-            Checker::ImageCopies => "copies of images",
+            Checker::ImageCopies => "image replicas",
             Checker::StackIsolation => "isolation of stacks",
         }
     }

@@ -32,7 +32,7 @@ pub use step::{
 };
 pub use streams::{Replica, Streams, Topic};
 pub use sweep::{Cost, Costs, Sweep};
-pub use traffic::{Caller, Entrance, RequestFault};
+pub use traffic::{Caller, Ingress, RequestFault};
 pub use volumes::{VolumeFault, VolumesAlone};
 
 use defaults::{client_timeout, half, is_nothing, is_yes, one, yes, zero};

@@ -11,7 +11,7 @@ pub struct Caller {
     /// Name in steps, and in expectations about calls.
     pub name: String,
     pub service: String,
-    pub through: Entrance,
+    pub through: Ingress,
     /// The workers that it calls in turn. Empty: all.
     pub workers: Vec<String>,
     /// Whether the cluster gets a floating IP, which it calls instead.
@@ -36,7 +36,7 @@ impl Default for Caller {
         Caller {
             name: String::new(),
             service: String::new(),
-            through: Entrance::Route,
+            through: Ingress::Route,
             workers: Vec::new(),
             floating_ip: false,
             balancer: false,
@@ -53,7 +53,7 @@ impl Default for Caller {
 /// How a caller reaches its service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Entrance {
+pub enum Ingress {
     /// The first of its `routes`.
     Route,
     /// The first of its `ports`.
@@ -113,8 +113,8 @@ impl Scenario {
 
     fn caller_problem(&self, caller: &Caller) -> Option<String> {
         let key = match caller.through {
-            Entrance::Route => "routes",
-            Entrance::Port => "ports",
+            Ingress::Route => "routes",
+            Ingress::Port => "ports",
         };
         let service = self.service_table(&caller.service);
         let namesakes = self.workload.callers.iter();

@@ -15,8 +15,8 @@ const GRADES = {
   fine: "keeps serving",
   pause: `pauses for up to ${data.pause_ms_max / 1000} s`,
   unknown: "unknown",
-  failing: "fails some calls",
-  down: "down, comes back by itself",
+  failing: "fails some requests",
+  down: "down, recovers automatically",
   until_repaired: "down until repaired",
   data_lost: "loses data",
 };
@@ -106,10 +106,10 @@ function wordsOf(cell) {
   const percent = failingPercent(cell);
   if (cell.grade === "data_lost") return ["data lost"];
   if (cell.grade === "unknown") return ["unknown", worst.ms > 0 && `at least ${time(worst)}`];
-  if (cell.grade === "failing") return [`${percent} % of calls`, "keep failing"];
-  if (worst.ms === undefined) return [time(worst), usual.ms !== undefined && `usually ${time(usual)}`];
+  if (cell.grade === "failing") return [`${percent} % of requests`, "keep failing"];
+  if (worst.ms === undefined) return [time(worst), usual.ms !== undefined && `median ${time(usual)}`];
   const failed = cell.failed_calls?.worst;
-  return [time(worst) + (cell.unknown.length ? " (uncertain)" : ""), worst.ms > 0 && cell.row.runs > 1 && `usually ${time(usual)}`, percent ? `${percent} % keep failing` : failed > 0 && counted(failed, "failed call")];
+  return [time(worst) + (cell.unknown.length ? " (uncertain)" : ""), worst.ms > 0 && cell.row.runs > 1 && `median ${time(usual)}`, percent ? `${percent} % keep failing` : failed > 0 && counted(failed, "failed request")];
 }
 
 function matrixRow(title, outages, shown, className = "") {
@@ -150,7 +150,7 @@ const replicasOf = ({ replicas }) => (replicas === null ? "on each worker" : cou
 function showMatrix() {
   const shown = byId("all-columns").checked ? columns : mainColumns;
   const heads = shown.map(({ subject }) => {
-    const note = { entrance: "one machine’s address", keys: "and deployments", topic: "topic" }[subject.kind] ?? replicasOf(data.services.find(({ name }) => name === subject.name));
+    const note = { ingress: "one machine’s address", keys: "and deployments", topic: "topic" }[subject.kind] ?? replicasOf(data.services.find(({ name }) => name === subject.name));
     return element("th", { scope: "col" }, nameOf(subject), small(note));
   });
   const groups = [...Map.groupBy(measured, (row) => row.kind).values()];
@@ -168,15 +168,15 @@ function showLegend() {
 
 const FACTS = {
   copies_hit: ({ hit, of, machines }) => `${of === 1 ? "Its only replica" : `${hit} of its ${of} replicas`} ran on ${listed(machines)}.`,
-  pending: ({ tasks, reason }) => `${counted(tasks, "task")} found no place: ${reason}`,
+  pending: ({ tasks, reason }) => `${counted(tasks, "task")} could not be scheduled: ${reason}`,
   replaced: ({ after_ms, machine }) => `A new replica started on ${machine} after ${seconds(after_ms)}.`,
-  no_majority: ({ left, of }, { kind }) => `No majority was left: ${left} of ${counted(of, kind === "topic" ? "replica" : "manager")}.`,
-  lease_ended: () => "A task was stopped, because its worker got no lease.",
+  no_majority: ({ left, of }, { kind }) => `Quorum was lost: ${left} of ${counted(of, kind === "topic" ? "replica" : "manager")} remained.`,
+  lease_ended: () => "A task was stopped, because its worker could not renew its lease.",
   needs: ({ service }) => `It needs ${nameOf({ kind: "service", name: service })}, whose requests failed too.`,
   disk_full: ({ machine }) => `Its writes failed, because the disk of ${machine} was full.`,
-  keeps_failing: ({ percent }) => `${percent} % of the calls still failed at the end.`,
+  keeps_failing: ({ percent }) => `${percent} % of requests still failed at the end.`,
   rollout: ({ was_rolled_back }) => `The bad version was ${was_rolled_back ? "" : "not "}rolled back.`,
-  not_back: () => "It was still out of service after the repair.",
+  not_back: () => "It was still down after the repair.",
 };
 
 const dataName = ({ volume }, subject) => (volume ? `Volume ${volume}` : subject.kind === "keys" ? "Keys and the cluster's state" : `Records of ${subject.name}`);
@@ -189,14 +189,14 @@ function showDetail(cell) {
   const callsEnd = cell.downtime.worst.ms !== undefined && !failingPercent(cell);
   const figures = [
     spread("Downtime", cell.downtime, time),
-    callsEnd && spread("Failed calls", cell.failed_calls, String),
-    spread("Back after the repair", cell.after_repair_ms, seconds),
+    callsEnd && spread("Failed requests", cell.failed_calls, String),
+    spread("Recovery after the repair", cell.after_repair_ms, seconds),
   ];
   const facts = [
     ...cell.facts.map((fact) => FACTS[fact.kind](fact, subject)),
-    ...cell.data_at_risk.map((risk) => `${dataName(risk, subject)} on ${listed(risk.machines)}: ${risk.is_lost ? "lost, unless there is a backup" : "out of reach until the repair"}.`),
+    ...cell.data_at_risk.map((risk) => `${dataName(risk, subject)} on ${listed(risk.machines)}: ${risk.is_lost ? "lost, unless there is a backup" : "unavailable until the repair"}.`),
     ...cell.unknown,
-    subject.kind === "entrance" && "Clients of this address reach no service while its machine is down.",
+    subject.kind === "ingress" && "Clients of this address reach no service while its machine is down.",
     cell.limit && `This does not meet your limit of ${cell.limit.max_ms / 1000} s.`,
   ];
   const links = cell.advice.map((index) => element("a", { href: `#advice-${index + 1}`, onclick: close }, advice[index].title));
@@ -206,9 +206,9 @@ function showDetail(cell) {
     element("button", { className: "close", onclick: close }, "Close"),
     element("h2", { id: "detail-title" }, cell.row.title),
     element("p", { className: `mark ${cell.grade}` }, `${nameOf(subject)}: ${GRADES[cell.grade]}`),
-    table([counted(cell.row.runs, "run"), "At best", "Usually", "At worst"], figures.filter(Boolean)),
+    table([counted(cell.row.runs, "run"), "Best", "Median", "Worst"], figures.filter(Boolean)),
     points(facts.filter(Boolean)),
-    links.length > 0 && [element("h3", {}, "What to change"), points(links)],
+    links.length > 0 && [element("h3", {}, "Recommendations"), points(links)],
     element("h3", {}, `Replay the worst run, seed ${cell.worst_seed}`),
     block([cell.replay]),
   );
@@ -229,7 +229,7 @@ function showAdvice() {
   );
   byId("advice").append(...items);
   const open = measured.filter((row) => row.cells.some((cell) => !cell.advice.length && (cell.limit || (isSerious(cell) && cell.grade !== "unknown" && row.class !== "several"))));
-  const rest = open.length ? `There is no advice for some effects of ${listed(open.map((row) => row.name))}. Their replays show what happened.` : !items.length && !unknown.length && "Nothing, for one failure at a time.";
+  const rest = open.length ? `There is no advice for some effects of ${listed(open.map((row) => row.name))}. Their replays show what happened.` : !items.length && !unknown.length && "No change is needed to survive single failures.";
   if (rest) byId("advice").after(element("p", { className: "dim", style: "margin-top: 10px" }, rest));
 }
 
@@ -238,7 +238,7 @@ function showDataAtRisk() {
   const lines = [...Map.groupBy(risks.sort((a, b) => b.is_lost - a.is_lost), (risk) => risk.name)].map(([name, all]) => {
     const outages = (isLost) => listed([...new Set(all.filter((risk) => risk.is_lost === isLost).map((risk) => `\`${risk.row.name}\``))]);
     const [lost, away] = [outages(true), outages(false)];
-    const fates = [lost && `lost in the outages ${lost}`, away && `out of reach in the outages ${away}`].filter(Boolean);
+    const fates = [lost && `lost in the outages ${lost}`, away && `unavailable in the outages ${away}`].filter(Boolean);
     return element("p", { className: lost ? "mark data_lost" : "" }, element("b", {}, name), withCode(`: ${fates.join("; ")}.`));
   });
   const [grade, text] = unknown.length ? ["unknown", "No loss was found, but not everything is known."] : ["fine", "None of these outages loses data."];
@@ -250,15 +250,15 @@ function showReplay() {
   byId("replay").hidden = columns.length === 0;
   if (columns.length === 0) return;
   const cell = worstOf(columns.map((column) => column.worst));
-  const text = `${cell.row.title}, seed ${cell.worst_seed}. This writes a page with each task, each failed call and each message.`;
+  const text = `${cell.row.title}, seed ${cell.worst_seed}. This writes a page with each task, each failed request and each message.`;
   byId("replay").append(element("p", {}, text), block([cell.replay]));
 }
 
 function showAssumptions() {
   byId("unknown").hidden = unknown.length === 0;
   byId("unknown").append(points(unknown.map(withCode)) || "");
-  if (data.load_balancer_ms !== null) byId("entrance").textContent = `a load balancer that detects a dead machine in ${seconds(data.load_balancer_ms)}`;
-  else if (data.floating_ip) byId("entrance").textContent = `the floating IP, which begins on ${data.floating_ip}`;
+  if (data.load_balancer_ms !== null) byId("ingress").textContent = `a load balancer that detects a dead machine in ${seconds(data.load_balancer_ms)}`;
+  else if (data.floating_ip) byId("ingress").textContent = `the floating IP, initially on ${data.floating_ip}`;
   const machines = data.machines.map(({ name, zone, role }) => [name, zone ?? "none", role === "both" ? "manager and worker" : role]);
   const services = data.services.map((service) => [nameOf({ kind: "service", name: service.name }), replicasOf(service), `${seconds(service.start_ms)}${service.is_assumed ? " (assumed)" : ""}`]);
   const tables = [table(["Machine", "Zone", "Role"], machines), table(["Service", "Replicas", "Start time"], services)];

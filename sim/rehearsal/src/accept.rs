@@ -19,11 +19,11 @@ pub fn parse(cluster: &Blueprint, name: &str) -> Result<String, String> {
         Some(("topic", wanted)) => topics.any(|topic| topic.name == wanted),
         Some(("zone", wanted)) => machines.any(|machine| machine.zone() == Some(wanted)),
         _ => {
-            ["managers", "entrance"].contains(&name) || machines.any(|machine| machine.name == name)
+            ["managers", "ingress"].contains(&name) || machines.any(|machine| machine.name == name)
         }
     };
     exists.then(|| name.to_owned()).ok_or_else(|| {
-        format!("--accept {name} matches nothing: use service/NAME, topic/NAME, managers, entrance, MACHINE or zone=NAME")
+        format!("--accept {name} matches nothing: use service/NAME, topic/NAME, managers, ingress, MACHINE or zone=NAME")
     })
 }
 
@@ -70,7 +70,7 @@ fn is_named(cluster: &Blueprint, row: &OutageResult, effect: &Effect) -> bool {
         Subject::Service(name) => format!("service/{name}"),
         Subject::Topic(name) => format!("topic/{name}"),
         Subject::Keys => "managers".to_owned(),
-        Subject::Entrance => "entrance".to_owned(),
+        Subject::Ingress => "ingress".to_owned(),
     };
     let is_accepted_fault = |fault: &Fault| match fault {
         Fault::Machine(name)

@@ -49,9 +49,9 @@ impl Layout {
             let machines =
                 Vec::from_iter(running.filter_map(|it| Some(view.worker_name(it.worker?))));
             match (pending(view, name), machines.is_empty()) {
-                (Some((_, why)), true) => missing.push(format!("{name} has no place: {why}")),
+                (Some((_, why)), true) => missing.push(format!("{name} cannot be scheduled: {why}")),
                 (Some((count, why)), false) => layout.notes.push(format!(
-                    "Even without a fault, {name} has no place for {count} of its tasks: {why}."
+                    "Even without a fault, {count} of the tasks of {name} cannot be scheduled: {why}."
                 )),
                 (None, true) if view.tasks.of_service(service.id).next().is_none() => {
                     missing.push(format!(

@@ -16,9 +16,9 @@ mod statistics;
 
 pub use layout::{Layout, Partition};
 pub use measure::{
-    CALL_INTERVAL, CALL_TIMEOUT, ENTRANCE_CALLER, Evidence, Figures, KEYS_CALLER, RunResult,
+    CALL_INTERVAL, CALL_TIMEOUT, Evidence, Figures, INGRESS_CALLER, KEYS_CALLER, RunResult,
 };
 pub use outages::{Damage, choose};
 pub use result::*;
-pub use stage::{Entrance, OPEN_LABEL, Stage, StagedService};
+pub use stage::{Ingress, OPEN_LABEL, Stage, StagedService};
 pub use statistics::{effects, have_converged};

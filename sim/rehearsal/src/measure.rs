@@ -15,9 +15,9 @@ pub const CALL_INTERVAL: Duration = Duration::from_millis(200);
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The name under which writes of keys are recorded. No service can have it.
 pub const KEYS_CALLER: &str = "the keys";
-/// The same for attempts to reach [`Subject::Entrance`].
-pub const ENTRANCE_CALLER: &str = "the entrance";
-/// A shorter time between two answers is no outage.
+/// The same for attempts to reach [`Subject::Ingress`].
+pub const INGRESS_CALLER: &str = "the ingress";
+/// A shorter time between two responses is not an outage.
 const GAP_MIN: Duration = Duration::from_millis(500);
 /// The calls of this time before the repair show whether failures go on.
 const LAST_CALLS: Duration = Duration::from_secs(6);
@@ -89,7 +89,7 @@ impl Evidence<'_> {
     fn figures_of(&self, subject: &Subject, state: &ClusterState) -> Figures {
         let (mut facts, data_at_risk) = match subject {
             Subject::Service(name) => (self.service_facts(name, state), self.volumes_at_risk(name)),
-            Subject::Entrance => (Vec::new(), Vec::new()),
+            Subject::Ingress => (Vec::new(), Vec::new()),
             Subject::Keys => self.replicas_at_risk([&self.managers()]),
             Subject::Topic(name) => {
                 self.replicas_at_risk(self.partitions(name).map(|it| &it.machines))
@@ -136,7 +136,7 @@ impl Evidence<'_> {
                 Downtime::UntilRepaired
             },
             unknown,
-            failed_calls: failed.filter(|_| *subject != Subject::Entrance),
+            failed_calls: failed.filter(|_| *subject != Subject::Ingress),
             after_repair_ms: back.map(|at| millis(at - self.repair)),
             data_at_risk,
             facts,
@@ -157,7 +157,7 @@ impl Evidence<'_> {
     fn callers(&self, subject: &Subject) -> Vec<String> {
         match subject {
             Subject::Service(name) => vec![name.clone()],
-            Subject::Entrance => vec![ENTRANCE_CALLER.to_owned()],
+            Subject::Ingress => vec![INGRESS_CALLER.to_owned()],
             Subject::Keys => vec![KEYS_CALLER.to_owned()],
             Subject::Topic(name) => self
                 .partitions(name)

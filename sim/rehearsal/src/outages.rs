@@ -1,6 +1,6 @@
 //! Which outages a cluster gets, their names, and the machines that they hit.
 
-use crate::{Entrance, Fault, Layout, Outage, Stage};
+use crate::{Fault, Ingress, Layout, Outage, Stage};
 use blueprint::Machine;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -77,7 +77,7 @@ impl Fault {
             ("rollout", name) => Fault::Rollout(stage.service_name(name)?),
             _ => {
                 return Err(format!(
-                    "'{text}' is no outage of this cluster: use {FORMS}"
+                    "'{text}' is not an outage of this cluster: use {FORMS}"
                 ));
             }
         })
@@ -220,16 +220,16 @@ fn list(stage: &Stage, layout: &Layout, is_complete: bool) -> Vec<Outage> {
 
 /// The links that requests cross. A proxy prefers the replicas on its own machine.
 fn used_links(stage: &Stage, layout: &Layout) -> BTreeSet<(String, String)> {
-    let entrances = match &stage.entrance {
-        Entrance::Machine(name) | Entrance::FloatingIp { holder: name } => vec![name.clone()],
-        Entrance::LoadBalancer { .. } => names(stage.blueprint.active_workers()),
+    let ingresses = match &stage.ingress {
+        Ingress::Machine(name) | Ingress::FloatingIp { holder: name } => vec![name.clone()],
+        Ingress::LoadBalancer { .. } => names(stage.blueprint.active_workers()),
     };
     let mut links = BTreeSet::new();
     for service in &stage.services {
         let targets = layout.machines_of(&service.spec.name);
         let callers = stage.callers(&service.spec.name).into_iter();
         let inside = callers.flat_map(|caller| layout.machines_of(caller));
-        let outside = entrances.iter().filter(|_| service.public.is_some());
+        let outside = ingresses.iter().filter(|_| service.public.is_some());
         for from in inside.chain(outside).filter(|from| !targets.contains(from)) {
             links.extend(
                 targets

@@ -7,7 +7,7 @@ use std::fmt;
 pub struct Rehearsal {
     /// The largest number of runs of one outage.
     pub seeds: u64,
-    /// The services, first those that users call. Then the entrance, the keys and the topics.
+    /// The services, first those that users call. Then the ingress, the keys and the topics.
     pub subjects: Vec<Watched>,
     pub outages: Vec<OutageResult>,
     /// Whether `--outage` chose the outages, so that others were not tried.
@@ -34,7 +34,7 @@ impl Rehearsal {
 pub enum Subject {
     Service(String),
     /// The address of one machine, in a cluster without a floating IP or a load balancer.
-    Entrance,
+    Ingress,
     /// Writes to the key-value store. Deployments and rescheduling need the same majority.
     Keys,
     Topic(String),
@@ -45,7 +45,7 @@ impl fmt::Display for Subject {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Subject::Service(name) => out.pad(name),
-            Subject::Entrance => out.pad("entrance"),
+            Subject::Ingress => out.pad("ingress"),
             Subject::Keys => out.pad("keys"),
             Subject::Topic(name) => out.pad(&format!("topic:{name}")),
         }
@@ -120,7 +120,7 @@ pub struct Effect {
     /// What could not be read or is not simulated, in sentences. Unless this is empty, the real
     /// effect may differ from the figures.
     pub unknown: Vec<String>,
-    /// Of five calls a second. None for [`Subject::Entrance`]. With
+    /// Of five calls a second. None for [`Subject::Ingress`]. With
     /// [`Downtime::UntilRepaired`] or [`Fact::KeepsFailing`], it shows only how long the run was.
     pub failed_calls: Option<Spread<u64>>,
     /// From the repair until the first answer, in the runs in which it was down until then.
@@ -193,7 +193,7 @@ pub enum Fact {
     LeaseEnded,
     /// It depends on this service, whose requests failed too.
     Needs { service: String },
-    /// It answers, but this share of the calls still failed at the end.
+    /// It responds, but this share of the requests still failed at the end.
     KeepsFailing { percent: u32 },
     /// The disk of its volume on this machine was full, so its writes failed.
     DiskFull { machine: String },

@@ -36,7 +36,7 @@ pub struct Stage {
     pub services: Vec<StagedService>,
     /// The topics, without partitions that would only repeat others.
     pub topics: Vec<Topic>,
-    pub entrance: Entrance,
+    pub ingress: Ingress,
     /// Whether a client writes to the key-value store.
     pub has_keys: bool,
     /// None: until the cluster has done all that it does by itself.
@@ -47,9 +47,9 @@ pub struct Stage {
 
 /// How clients outside of the cluster reach it.
 #[derive(Clone, Debug)]
-pub enum Entrance {
+pub enum Ingress {
     /// The address of this machine. While it is down, services are measured through another one,
-    /// and [`Subject::Entrance`] shows the outage.
+    /// and [`Subject::Ingress`] shows the outage.
     Machine(String),
     FloatingIp {
         holder: String,
@@ -114,12 +114,12 @@ impl Stage {
             .filter(|service| service.pinned.is_empty());
         service::grouping::set_upcoming(free.map(|service| &mut service.spec).collect());
         notes.extend(describe_calls(&blueprint, &services));
-        let entrance = Entrance::of(&blueprint);
-        if let Entrance::Machine(name) = &entrance
+        let ingress = Ingress::of(&blueprint);
+        if let Ingress::Machine(name) = &ingress
             && services.iter().any(|service| service.public.is_some())
         {
             notes.push(format!(
-                "Without --floating-ip or --load-balancer, the entrance is the address of {name}. \
+                "Without --floating-ip or --load-balancer, the ingress is the address of {name}. \
                  While that is down, services are measured through another machine."
             ));
         }
@@ -138,7 +138,7 @@ impl Stage {
             blueprint,
             services,
             topics,
-            entrance,
+            ingress,
             outage_length: None,
             notes,
         })
@@ -229,8 +229,8 @@ impl Stage {
             is_public: service.public.is_some(),
         }));
         let is_public = all.iter().any(|watched| watched.is_public);
-        let has_one_address = is_public && matches!(self.entrance, Entrance::Machine(_));
-        let mut others = Vec::from_iter(has_one_address.then_some(Subject::Entrance));
+        let has_one_address = is_public && matches!(self.ingress, Ingress::Machine(_));
+        let mut others = Vec::from_iter(has_one_address.then_some(Subject::Ingress));
         others.extend(self.has_keys.then_some(Subject::Keys));
         others.extend(
             self.topics
@@ -288,19 +288,19 @@ impl Stage {
     }
 }
 
-impl Entrance {
+impl Ingress {
     fn of(cluster: &Blueprint) -> Self {
         match (
             cluster.settings.load_balancer_ms,
             cluster.settings.floating_ip.clone(),
         ) {
-            (Some(ms), _) => Entrance::LoadBalancer {
+            (Some(ms), _) => Ingress::LoadBalancer {
                 detection: Duration::from_millis(ms),
             },
-            (None, Some(holder)) => Entrance::FloatingIp { holder },
+            (None, Some(holder)) => Ingress::FloatingIp { holder },
             (None, None) => {
                 let first = cluster.active_workers().next();
-                Entrance::Machine(first.unwrap_or(&cluster.machines[0]).name.clone())
+                Ingress::Machine(first.unwrap_or(&cluster.machines[0]).name.clone())
             }
         }
     }
@@ -499,7 +499,7 @@ fn avoid_node_ports(spec: &mut Spec, cluster: &Blueprint) {
 fn public_destination(spec: &Spec) -> Option<Destination> {
     if let Some(route) = spec.routes.first() {
         return Some(Destination {
-            entrance: stacks::Entrance::Route,
+            ingress: stacks::Ingress::Route,
             host: route.host.replace('*', "any"),
             port: route.port(),
             prefix: route.path.clone(),

@@ -91,7 +91,7 @@ impl LimitResult {
                 limits.push(limit);
             }
         }
-        // Clients reach a public service only through the entrance.
+        // Clients reach a public service only through the ingress.
         let subjects = stage.subjects();
         let of_public = limits.iter().filter(|limit| {
             subjects
@@ -102,12 +102,12 @@ impl LimitResult {
         if let Some(max_ms) = strictest
             && subjects
                 .iter()
-                .any(|watched| watched.subject == Subject::Entrance)
-            && !texts.iter().any(|text| text.starts_with("entrance="))
+                .any(|watched| watched.subject == Subject::Ingress)
+            && !texts.iter().any(|text| text.starts_with("ingress="))
         {
-            limits.retain(|limit| limit.subject != Subject::Entrance);
+            limits.retain(|limit| limit.subject != Subject::Ingress);
             limits.push(LimitResult {
-                subject: Subject::Entrance,
+                subject: Subject::Ingress,
                 max_ms,
                 exceeded_by: Vec::new(),
             });
@@ -122,8 +122,8 @@ impl LimitResult {
         if let Some((name, rest)) = text.split_once('=') {
             time = rest;
             subjects.retain(|subject| subject.to_string() == name);
-            // A service `keys` or `entrance` shares this limit.
-            if matches!(subjects[..], [Subject::Keys | Subject::Entrance]) {
+            // A service `keys` or `ingress` shares this limit.
+            if matches!(subjects[..], [Subject::Keys | Subject::Ingress]) {
                 subjects.extend(stage.service_name(name).map(Subject::Service));
             }
             if subjects.is_empty() {

@@ -159,8 +159,8 @@ impl Faults {
             self.cluster
                 .end_process(&name, how, CrashMode::KeepAll)
                 .await;
-            self.mark_fault(&name, FaultKind::Disk, Duration::ZERO, "store damaged");
-            self.log(&name, "its store is damaged".to_owned());
+            self.mark_fault(&name, FaultKind::Disk, Duration::ZERO, "store corrupted");
+            self.log(&name, "its store is corrupted".to_owned());
             let files = disk(&name).list_files();
             let store: Vec<&(String, u64)> = files
                 .iter()

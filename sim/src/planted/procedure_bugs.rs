@@ -17,8 +17,8 @@ impl PlantedBug {
 pub(super) static PROCEDURE_BUGS: [Bug; 10] = [
     Bug {
         name: "restore-skips-damaged-backup",
-        description: "a restore silently takes an older backup if the newest one is damaged",
-        injected_how: "procedure: the storage hides the damaged backup",
+        description: "a restore silently takes an older backup if the newest one is corrupt",
+        injected_how: "procedure: the storage hides the corrupt backup",
         injection: Injection::Procedure(ProcedureBug::HiddenDamage),
         scenarios: &["restore-damaged"],
         checkers: &[Checker::UnsafeSteps],

@@ -107,7 +107,7 @@ pub(super) async fn from_damaged_disks(run: &Run, load: &Load) -> Result<(), Fai
         promise.chosen_entry = taken.index.0;
     }
     run.pause(2_000..5_000).await;
-    run.step("All managers lose power, and their logs are damaged.");
+    run.step("All managers lose power, and their logs are corrupted.");
     let old = run.end_cluster(load).await;
     let names = run.cluster.manager_names();
     for name in &names {

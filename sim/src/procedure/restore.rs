@@ -68,7 +68,7 @@ pub(super) async fn from_older_backup(run: &Run, load: &Load) -> Result<(), Fail
     let [older, newest] = &run.storage.backups()[..] else {
         return Err("two commands did not create two backups".into());
     };
-    run.step("The newest backup is damaged, and all managers are lost.");
+    run.step("The newest backup is corrupted, and all managers are lost.");
     run.storage.damage(newest);
     let old = run.end_cluster(load).await;
     let first = replace_first(run);
@@ -203,7 +203,7 @@ async fn lose_part(run: &Run, first: &str, parts: &[LogPart]) -> Result<u64, Fai
     let at = run.draw(0..parts.len() as u64 - 1) as usize;
     let name = &parts[at].object.name;
     if run.draw(0..3) == 0 {
-        run.step("An object in the middle of the archive is damaged.");
+        run.step("An object in the middle of the archive is corrupted.");
         run.storage.damage(name);
     } else {
         run.step("An object in the middle of the archive is lost.");

@@ -1,4 +1,4 @@
-//! Creates the machines of a rehearsal, with their entrance, volumes, services and topics.
+//! Creates the machines of a rehearsal, with their ingress, volumes, services and topics.
 //!
 //! Workers join and services are placed one by one, so that each seed has the same layout.
 
@@ -7,7 +7,7 @@ use crate::traffic::floating_ip;
 use crate::workers::{newest, send_command, wait_until, worker};
 use fleet::Command;
 use futures::future::join_all;
-use rehearsal::{Entrance, Layout, OPEN_LABEL, Stage};
+use rehearsal::{Ingress, Layout, OPEN_LABEL, Stage};
 use scheduler::model::{Service, Status};
 use scheduler::replicas::Redundancy;
 use service::status::{Availability, Phase};
@@ -32,7 +32,7 @@ pub(super) async fn build(
         operator::run(cluster, &format!("cluster transfer {leader}")).await;
         wait_until(cluster, STEP_MAX, || cluster.leader().is_some()).await;
     }
-    if let Entrance::FloatingIp { holder } = &stage.entrance {
+    if let Ingress::FloatingIp { holder } = &stage.ingress {
         add_floating_ip(cluster, stage, holder).await?;
     }
     for machine in stage.workers() {

@@ -47,7 +47,7 @@ async fn run(cluster: &Cluster, trial: &Trial, report: &mut Report) -> Result<Ru
         users.stop().await;
         if let Some(call) = cluster.calls.all().iter().find(|it| it.answered.is_none()) {
             return Err(format!(
-                "not all of five calls a second to {} get an answer within {CALL_TIMEOUT:?}: check its limits for traffic, and the distance between zones",
+                "{} does not respond to five requests a second within {CALL_TIMEOUT:?}: check its traffic limits, and the distance between zones",
                 call.service
             ));
         }

@@ -9,7 +9,7 @@ use madsim::task::{JoinHandle, spawn};
 use madsim::time::{sleep, timeout};
 use proxy::table::DOMAIN;
 use rehearsal::{
-    CALL_INTERVAL, CALL_TIMEOUT, ENTRANCE_CALLER, Entrance, KEYS_CALLER, Layout, Partition, Stage,
+    CALL_INTERVAL, CALL_TIMEOUT, INGRESS_CALLER, Ingress, KEYS_CALLER, Layout, Partition, Stage,
     Subject,
 };
 use rt::{Env, TaskGroup};
@@ -65,7 +65,7 @@ impl Users {
             let users = Arc::clone(&users);
             match watched.subject {
                 Subject::Service(name) => loops.push(spawn(users.call_service(name))),
-                Subject::Entrance => loops.push(spawn(users.probe_entrance())),
+                Subject::Ingress => loops.push(spawn(users.probe_ingress())),
                 Subject::Keys => loops.push(spawn(users.write_keys())),
                 Subject::Topic(_) => {}
             }
@@ -80,8 +80,8 @@ impl Users {
     /// A machine fails, or begins to shut down. The cluster lets a load balancer see a planned
     /// shutdown in time.
     pub(super) fn avoid(&self, machine: &str, is_planned: bool) {
-        let delay = match self.stage.entrance {
-            Entrance::LoadBalancer { detection } if !is_planned => detection,
+        let delay = match self.stage.ingress {
+            Ingress::LoadBalancer { detection } if !is_planned => detection,
             _ => Duration::ZERO,
         };
         lock(&self.avoided).insert(machine.to_owned(), self.cluster.recorder.now() + delay);
@@ -184,8 +184,8 @@ impl Users {
         let call = |users: Arc<Self>, turn: usize| {
             let (order, name) = (Arc::clone(&order), name.clone());
             async move {
-                if order.to.entrance != stacks::Entrance::Name {
-                    let host = users.entrance(turn);
+                if order.to.ingress != stacks::Ingress::Name {
+                    let host = users.ingress(turn);
                     return users
                         .cluster
                         .traffic
@@ -202,11 +202,11 @@ impl Users {
     }
 
     /// The host to which an outside client connects.
-    fn entrance(&self, turn: usize) -> String {
-        let turn = match self.stage.entrance {
-            Entrance::FloatingIp { .. } => return floating_ip::ADDRESS.to_owned(),
-            Entrance::LoadBalancer { .. } => turn,
-            Entrance::Machine(_) => 0,
+    fn ingress(&self, turn: usize) -> String {
+        let turn = match self.stage.ingress {
+            Ingress::FloatingIp { .. } => return floating_ip::ADDRESS.to_owned(),
+            Ingress::LoadBalancer { .. } => turn,
+            Ingress::Machine(_) => 0,
         };
         let (avoided, now) = (lock(&self.avoided), self.cluster.recorder.now());
         let is_used = |name: &String| avoided.get(name).is_none_or(|from| now < *from);
@@ -237,8 +237,8 @@ impl Users {
             })
     }
 
-    async fn probe_entrance(self: Arc<Self>) {
-        let address = format!("{}:{CLOSED_PORT}", self.entrance(0));
+    async fn probe_ingress(self: Arc<Self>) {
+        let address = format!("{}:{CLOSED_PORT}", self.ingress(0));
         let call = |users: Arc<Self>, _: usize| {
             let address = address.clone();
             async move {
@@ -246,7 +246,7 @@ impl Users {
                 error.is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused)
             }
         };
-        self.repeat(ENTRANCE_CALLER, call).await;
+        self.repeat(INGRESS_CALLER, call).await;
     }
 
     async fn write_keys(self: Arc<Self>) {
@@ -344,7 +344,7 @@ fn request(
 
 fn by_name(service: &str, port: u16) -> Destination {
     Destination {
-        entrance: stacks::Entrance::Name,
+        ingress: stacks::Ingress::Name,
         host: format!("{service}{DOMAIN}"),
         port,
         targets: Some(vec![(service.to_owned(), port)]),

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use worker_protocol::volume::PART_BYTES_MAX;
-use workloads::stacks::{Definition, Destination, Entrance, Role};
+use workloads::stacks::{Definition, Destination, Ingress, Role};
 use workloads::swarm::{Scale, Swarm};
 
 const SHAPES: [(Shape, u32); 6] = [
@@ -113,8 +113,8 @@ impl Users {
         };
         let servers = cluster.traffic.servers();
         let (mut outside, mut inside) = (Vec::new(), Vec::new());
-        let entrances = services.iter().flat_map(|service| service.entrances(false));
-        for (to, worker) in entrances.zip(workers.iter().cycle().skip(rng.random_range(0..3))) {
+        let ingresses = services.iter().flat_map(|service| service.ingresses(false));
+        for (to, worker) in ingresses.zip(workers.iter().cycle().skip(rng.random_range(0..3))) {
             let order = self.draw_order(to.clone(), false, rng);
             outside.push(async move { describe(self.call(worker, order).await, worker, &to) });
         }
@@ -176,7 +176,7 @@ impl Users {
                 .choose(rng)
         };
         let (first, second) = (pick(Role::Web)?, pick(Role::Db)?);
-        let mut order = self.draw_order(first.entrances(true).choose(rng)?.clone(), true, rng);
+        let mut order = self.draw_order(first.ingresses(true).choose(rng)?.clone(), true, rng);
         if first.role == Role::Web && first.name() != second.name() {
             let mut next = self.draw_order(second.name_for(first.stack, rng), true, rng);
             let is_up = self.operator.unapplied.borrow().is_empty() && rng.random_bool(0.3);
@@ -189,9 +189,9 @@ impl Users {
     }
 
     fn draw_order(&self, to: Destination, may_fail: bool, rng: &mut impl Rng) -> Order {
-        let shape = match (self.shapes.pick(rng), to.entrance) {
-            (Shape::HalfClose, Entrance::Port | Entrance::Name) => Shape::HalfClose,
-            (Shape::Upgrade, Entrance::Route) => Shape::Upgrade,
+        let shape = match (self.shapes.pick(rng), to.ingress) {
+            (Shape::HalfClose, Ingress::Port | Ingress::Name) => Shape::HalfClose,
+            (Shape::Upgrade, Ingress::Route) => Shape::Upgrade,
             (Shape::HalfClose | Shape::Upgrade, _) => Shape::Plain,
             (failing, _) if may_fail => failing,
             _ => Shape::Plain,

@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::trace::Level;
 use madsim::task::JoinHandle;
 use rt::{Clock, Net};
-use scenarios::{Caller, Entrance, Failure, failure};
+use scenarios::{Caller, Failure, Ingress, failure};
 use service::Spec;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -102,20 +102,20 @@ impl Client {
         Client::of(cluster, caller, table.clone().try_into().ok()?)
     }
 
-    /// None if `spec` lacks the entrance of this caller.
+    /// None if `spec` lacks the ingress of this caller.
     pub(crate) fn of(cluster: &Cluster, caller: &Caller, spec: Spec) -> Option<Self> {
-        let (entrance, port, host, prefix) = match caller.through {
-            Entrance::Port => (
-                stacks::Entrance::Port,
+        let (ingress, port, host, prefix) = match caller.through {
+            Ingress::Port => (
+                stacks::Ingress::Port,
                 spec.ports.first()?.host,
                 spec.name,
                 String::new(),
             ),
-            Entrance::Route => {
+            Ingress::Route => {
                 let route = spec.routes.first()?;
                 let host = route.host.replace('*', "any");
                 (
-                    stacks::Entrance::Route,
+                    stacks::Ingress::Route,
                     route.port(),
                     host,
                     route.path.clone(),
@@ -137,7 +137,7 @@ impl Client {
             },
             order: Arc::new(Order {
                 to: Destination {
-                    entrance,
+                    ingress,
                     host,
                     port,
                     prefix,

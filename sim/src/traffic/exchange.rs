@@ -12,7 +12,7 @@ use scenarios::failure;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
-use workloads::stacks::{Destination, Entrance};
+use workloads::stacks::{Destination, Ingress};
 
 /// What a request asks of its task.
 #[derive(Clone, Debug, Default)]
@@ -70,7 +70,7 @@ pub(crate) fn payload(seed: u64, length: usize) -> Bytes {
 
 impl Order {
     pub(super) fn is_routed(&self) -> bool {
-        matches!(self.to.entrance, Entrance::Route | Entrance::Http2)
+        matches!(self.to.ingress, Ingress::Route | Ingress::Http2)
     }
 
     pub(super) fn has_bad_path(&self) -> bool {

@@ -15,7 +15,7 @@ use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use workloads::reporter::Reporter;
-use workloads::stacks::Entrance;
+use workloads::stacks::Ingress;
 
 /// A client gives up after this time, unless its request cannot fail.
 const TIMEOUT: Duration = Duration::from_millis(900);
@@ -32,7 +32,7 @@ fn time_limit(order: &Order) -> Duration {
 pub(crate) struct Pool(Mutex<Vec<Pooled>>);
 
 struct Pooled {
-    address: (String, Entrance),
+    address: (String, Ingress),
     link: Link,
     opened: Duration,
     /// The process at the other end, if the proxies only copy bytes.
@@ -53,7 +53,7 @@ impl Pool {
         connect: impl Future<Output = io::Result<Stream>>,
         order: Arc<Order>,
     ) -> io::Result<()> {
-        let address = (address.to_owned(), order.to.entrance);
+        let address = (address.to_owned(), order.to.ingress);
         let mut pooled = match self.take(&address) {
             Some(pooled) => pooled,
             None => {
@@ -61,8 +61,8 @@ impl Pool {
                 let stream = timeout(time_limit(&order), connect)
                     .await
                     .map_err(io::Error::other)??;
-                let link = match order.to.entrance {
-                    Entrance::Http2 => Link::Http2(http2::handshake(stream).await?),
+                let link = match order.to.ingress {
+                    Ingress::Http2 => Link::Http2(http2::handshake(stream).await?),
                     _ => Link::Http1(Connection::new(stream)),
                 };
                 Pooled {
@@ -84,7 +84,7 @@ impl Pool {
         } = result?;
         if status == 101 {
             let mut message = Order::clone(&order);
-            (message.to.entrance, message.shape) = (Entrance::Port, Shape::HalfClose);
+            (message.to.ingress, message.shape) = (Ingress::Port, Shape::HalfClose);
             (message.request_bytes, message.response_bytes) = (3_000, 20_000);
             status = pooled.call(traffic, message.into()).await?.status;
         } else if order.shape != Shape::HalfClose && !is_last {
@@ -98,7 +98,7 @@ impl Pool {
         }
     }
 
-    fn take(&self, address: &(String, Entrance)) -> Option<Pooled> {
+    fn take(&self, address: &(String, Ingress)) -> Option<Pooled> {
         let mut idle = lock(&self.0);
         let at = idle.iter().position(|pooled| pooled.address == *address)?;
         Some(match &idle[at].link {
@@ -124,7 +124,7 @@ impl Pooled {
         let process = || known.or_else(|| traffic.state().orders[&id].1.last().copied());
         // A proxy that sends its clients away finishes their requests. But its last frame or header
         // can cross an HTTP/2 stream or an upgrade.
-        let may_cross = order.to.entrance == Entrance::Http2 || order.shape == Shape::Upgrade;
+        let may_cross = order.to.ingress == Ingress::Http2 || order.shape == Shape::Upgrade;
         let must_succeed = || {
             matches!(
                 order.shape,

@@ -25,7 +25,7 @@ use worker_protocol::assignment::Assignment;
 use workloads::behaviour::Behaviour;
 use workloads::requests::Request;
 use workloads::salt::Salted;
-use workloads::stacks::{Destination, Entrance, HTTP2_TARGET};
+use workloads::stacks::{Destination, HTTP2_TARGET, Ingress};
 
 /// How long a task waits for an upstream.
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -254,7 +254,7 @@ impl Server {
             .as_ref()
             .is_some_and(|targets| !targets.contains(&here))
             || to.slot.is_some_and(|slot| slot != own.slot)
-            || is_starting && to.entrance != Entrance::Name
+            || is_starting && to.ingress != Ingress::Name
         {
             let name = self.name();
             traffic.recorder.fail(failure!(

@@ -324,7 +324,7 @@ fn finish(child: &Child) -> Report {
         text
     } else if libc::WIFSIGNALED(status) && libc::WTERMSIG(status) == libc::SIGXCPU {
         format!(
-            "hung: still running after {:?} of processor time",
+            "hung: still running after {:?} of CPU time",
             child.job.cpu_limit()
         )
     } else if child.since.elapsed() > child.job.real_limit() {

@@ -7,7 +7,7 @@ use rand::Rng;
 pub const HTTP2_TARGET: u16 = 82;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Entrance {
+pub enum Ingress {
     /// A published port of any worker.
     #[default]
     Port,
@@ -20,7 +20,7 @@ pub enum Entrance {
 
 #[derive(Clone, Debug, Default)]
 pub struct Destination {
-    pub entrance: Entrance,
+    pub ingress: Ingress,
     pub host: String,
     pub port: u16,
     /// The beginning of the path.
@@ -33,7 +33,7 @@ pub struct Destination {
 impl Definition {
     /// How clients outside of the cluster reach it. While its route `may_be_missing`, requests
     /// go to the next best one.
-    pub fn entrances(&self, may_be_missing: bool) -> Vec<Destination> {
+    pub fn ingresses(&self, may_be_missing: bool) -> Vec<Destination> {
         let mut all = Vec::from_iter(self.port.map(|port| Destination {
             host: self.name(),
             port,
@@ -45,11 +45,11 @@ impl Definition {
         };
         // `/cached` is not below `/cache`.
         let kinds = [
-            (Entrance::Route, "cached", 80),
-            (Entrance::Route, "admin", 81),
-            (Entrance::Http2, "grpc", HTTP2_TARGET),
+            (Ingress::Route, "cached", 80),
+            (Ingress::Route, "admin", 81),
+            (Ingress::Http2, "grpc", HTTP2_TARGET),
         ];
-        for (entrance, below, target) in kinds {
+        for (ingress, below, target) in kinds {
             let mut targets = vec![(self.name(), target)];
             match self.role {
                 _ if !may_be_missing => {}
@@ -58,7 +58,7 @@ impl Definition {
                 _ => {}
             }
             all.push(Destination {
-                entrance,
+                ingress,
                 host: host.replace('*', "Any"),
                 port: 80,
                 prefix: format!("{path}/{below}"),
@@ -93,7 +93,7 @@ impl Definition {
         // Networks do not protect a process.
         let is_open = stack == self.stack || self.role.is_public() || self.role == Role::Tool;
         Destination {
-            entrance: Entrance::Name,
+            ingress: Ingress::Name,
             host,
             port,
             prefix: String::new(),

@@ -11,7 +11,7 @@ pub mod volumes;
 
 pub use check::Observed;
 pub use definition::{Definition, EDIT_LABEL, Role};
-pub use destination::{Destination, Entrance, HTTP2_TARGET};
+pub use destination::{Destination, HTTP2_TARGET, Ingress};
 
 use crate::swarm::{Scale, Swarm};
 use definition::{FEATURES, Feature};

@@ -70,22 +70,22 @@ fn effect<'a>(result: &'a Rehearsal, outage: usize, subject: &str) -> &'a Effect
 fn both_weak_points_of_the_example_are_found_and_replayed() {
     let stage = example("compose.yaml", false);
     let result = run(&stage, &["machine:w1", "machine:w3"], &["web=5s"]);
-    assert!(exceeded(&result).contains(&"entrance machine:w1".to_owned()));
+    assert!(exceeded(&result).contains(&"ingress machine:w1".to_owned()));
     let labels = Vec::from_iter(result.subjects.iter().map(|watched| &*watched.label));
-    assert_eq!((labels[0], &labels[3..]), ("web", &["entrance"][..]));
+    assert_eq!((labels[0], &labels[3..]), ("web", &["ingress"][..]));
     for (outage, cause) in ["shop-db", "shop-search"].into_iter().enumerate() {
         let (web, service) = (effect(&result, outage, "shop-web"), cause.to_owned());
         assert_eq!(web.downtime.worst, Downtime::UntilRepaired);
         assert!(web.after_repair_ms.is_some());
         assert!(web.facts.contains(&Fact::Needs { service }), "{web:?}");
     }
-    // The lost entrance does not hide that this service survives.
-    let entrance = effect(&result, 0, "entrance");
-    assert_eq!(entrance.downtime.worst, Downtime::UntilRepaired);
+    // The lost ingress does not hide that this service survives.
+    let ingress = effect(&result, 0, "ingress");
+    assert_eq!(ingress.downtime.worst, Downtime::UntilRepaired);
     assert!(effect(&result, 0, "shop-search").downtime.worst < Downtime::Ms(5_000));
 
     assert_eq!(
-        entrance.replay,
+        ingress.replay,
         "storm rehearse --outage machine:w1 --replay 1"
     );
     let first = &result.outages[0];
@@ -116,7 +116,7 @@ const CYCLE: &str = "machine = [{ name = 'm', count = 3 }]
         { name = 'db', volumes = [{ volume = 'data', target = '/data' }], needs = ['web'] },
     ]";
 
-fn requests_cross_the_entrance_the_links_and_the_disks() {
+fn requests_cross_the_ingress_the_links_and_the_disks() {
     let outages = ["freeze:m2", "link:m1,m3", "full-disk:m3", "reboot:m3"];
     let result = run(&described(CYCLE), &outages, &["web=15s", "1h"]);
     let expected = ["db full-disk:m3", "web full-disk:m3", "web reboot:m3"];
@@ -171,7 +171,7 @@ fn service_that_fits_nowhere_is_explained() {
         service = [{ name = 'big', resources.reservations.cpu_milli = 2000 }]";
     let error = rehearse(&described(export), &Options::default(), "").unwrap_err();
     assert!(
-        error.contains("big has no place") && error.contains("CPU"),
+        error.contains("big cannot be scheduled") && error.contains("CPU"),
         "{error}"
     );
 }
@@ -181,7 +181,7 @@ fn rehearsals_show_what_was_built_in() {
     in_own_process("rehearse::rehearsals_show_what_was_built_in", || {
         both_weak_points_of_the_example_are_found_and_replayed();
         mended_example_survives_without_the_holder_of_its_address();
-        requests_cross_the_entrance_the_links_and_the_disks();
+        requests_cross_the_ingress_the_links_and_the_disks();
         unknown_spreads_to_callers_and_meets_no_limit();
         tasks_volumes_and_partitions_are_where_the_export_has_them();
         service_that_fits_nowhere_is_explained();

@@ -131,7 +131,7 @@ fn describe(
         _ => remedy.advice(&who, &names),
     };
     if labels.len() > NAMES_MAX {
-        advice.why += &format!(" This is about {}.", labels.join(", "));
+        advice.why += &format!(" Applies to {}.", labels.join(", "));
     }
     Advice {
         compose: advice.compose(),

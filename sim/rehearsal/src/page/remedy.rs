@@ -18,7 +18,7 @@ pub(super) fn remedies(cluster: &Blueprint, row: &OutageResult, effect: &Effect)
             .service(name)
             .map_or_else(|_| Vec::new(), |it| of_service(cluster, it, row, effect)),
         _ if Class::of(&row.outage) != Class::Single => Vec::new(),
-        Subject::Entrance => {
+        Subject::Ingress => {
             let can_move = cluster.active_workers().count() > 1;
             Vec::from_iter(
                 (can_move && Grade::of(effect) >= Grade::Down).then_some(Remedy::FloatingIp),

@@ -45,7 +45,7 @@ pub fn summary(cluster: &Blueprint, result: &Rehearsal) -> String {
             .iter()
             .zip(1..)
             .map(|(advice, number)| item(number, advice));
-        parts.push(format!("What to change\n{}", first(items, ITEMS_MAX)));
+        parts.push(format!("Recommendations\n{}", first(items, ITEMS_MAX)));
     }
     let broken = result.outages.iter().flat_map(|row| &row.broken_runs);
     let broken = broken.map(|run| format!("FAILED: {}\n  {}", run.failure, run.replay));
@@ -60,7 +60,7 @@ pub fn summary(cluster: &Blueprint, result: &Rehearsal) -> String {
 }
 
 fn table(worst: &[(&Outage, &Effect)], result: &Rehearsal) -> String {
-    let head = ["NAME", "USUALLY", "AT WORST", "FAILED CALLS", "OUTAGE"].map(str::to_owned);
+    let head = ["NAME", "MEDIAN", "WORST", "FAILED REQUESTS", "OUTAGE"].map(str::to_owned);
     let mut rows = vec![head];
     for (outage, effect) in worst {
         let failed = match (effect.failed_calls, failing_percent(effect)) {

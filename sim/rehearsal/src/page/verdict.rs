@@ -16,7 +16,7 @@ pub(super) enum Grade {
     Pause,
     /// It did well in the simulation, but that lacks something that matters.
     Unknown,
-    /// It answers, but a share of the calls keeps failing.
+    /// It responds, but some requests keep failing.
     Failing,
     Down,
     UntilRepaired,
@@ -137,10 +137,7 @@ fn of_class(class: Class, result: &Rehearsal) -> Option<Finding> {
     let harms = [
         ("take down", Grade::Down..=Grade::DataLost),
         ("lose data of", Grade::DataLost..=Grade::DataLost),
-        (
-            "fail a share of the calls to",
-            Grade::Failing..=Grade::Failing,
-        ),
+        ("fail some requests to", Grade::Failing..=Grade::Failing),
     ];
     let parts = Vec::from_iter(harms.iter().filter_map(|(verb, grades)| {
         let is_hit = |effect: &&&Effect| {
@@ -220,7 +217,7 @@ fn of_limit(limit: &LimitResult, result: &Rehearsal) -> Finding {
 fn name(subject: &Subject, result: &Rehearsal) -> String {
     match subject {
         Subject::Service(_) => result.label(subject),
-        Subject::Entrance => "the entrance".to_owned(),
+        Subject::Ingress => "the ingress".to_owned(),
         Subject::Keys => "the key-value store".to_owned(),
         Subject::Topic(name) => format!("the topic {name}"),
     }

@@ -8,7 +8,7 @@ use api_types::traffic::ServiceTraffic;
 use scenarios::failure;
 use std::ops::Range;
 use std::time::Duration;
-use workloads::stacks::Entrance;
+use workloads::stacks::Ingress;
 
 /// More than the time that polls and the shortest sleeps take.
 const SLACK: Duration = ms(5);
@@ -41,7 +41,7 @@ impl Call {
     /// Whether the proxy reads the whole request before it sends it.
     fn is_buffered(&self) -> bool {
         let most = if self.order.is_chunked { 0 } else { 64 << 10 };
-        self.order.to.entrance == Entrance::Route && self.order.request_bytes <= most
+        self.order.to.ingress == Ingress::Route && self.order.request_bytes <= most
     }
 
     /// A refusal can also break the connection, unless the proxy has read the whole request.
@@ -177,7 +177,7 @@ impl Case<'_> {
         if tries > 1 || tries == 1 && call.status().is_none() && !call.is_abandoned() {
             service.blamed = Some(now);
         }
-        let may_reconnect = call.order.to.entrance == Entrance::Http2;
+        let may_reconnect = call.order.to.ingress == Ingress::Http2;
         service.spent +=
             if self.steady().is_empty() || has_fault && service.limits.breaker.is_some() {
                 BUDGET
@@ -219,7 +219,7 @@ impl Case<'_> {
                 "wrong_task: slot",
             )?;
             ensure(
-                task.is_healthy || to.entrance == Entrance::Name,
+                task.is_healthy || to.ingress == Ingress::Name,
                 "wrong_task: starting",
             )?;
             ensure(
@@ -321,7 +321,7 @@ impl Case<'_> {
             "limit_exceeded: idle with a task that was taken out",
         )?;
         // Other streams keep a connection of HTTP/2 busy.
-        let has_paused = order.to.entrance != Entrance::Http2
+        let has_paused = order.to.ingress != Ingress::Http2
             && (order.response_bytes > 0 || order.shape == Shape::Upgrade);
         ensure(
             !has_paused || order.pauses[1] < 2 * self.idle_max(),
@@ -338,9 +338,8 @@ impl Case<'_> {
             !exceeds(&calls, limits.connections_max),
             "limit_exceeded: connections_max",
         )?;
-        calls.retain(|other| {
-            other.client == call.client && other.order.to.entrance != Entrance::Name
-        });
+        calls
+            .retain(|other| other.client == call.client && other.order.to.ingress != Ingress::Name);
         ensure(
             !exceeds(&calls, limits.per_address_max),
             "limit_exceeded: per_address_max",
@@ -363,7 +362,7 @@ impl Case<'_> {
             .round
             .iter()
             .filter(|other| other.client == call.client);
-        let has_share = call.order.to.entrance != Entrance::Name
+        let has_share = call.order.to.ingress != Ingress::Name
             && (1..own.count() as u32).contains(&limits.per_address_max);
         let is_limited = is_full(limits.connections_max) || is_full(limits.rate_max) || has_share;
         let has_waited = self.took() >= ms(limits.timeouts.no_task_ms.unwrap_or(10_000));
@@ -374,7 +373,7 @@ impl Case<'_> {
 
     fn may_fail(&self) -> bool {
         let (call, order) = (self.call, &self.call.order);
-        let ([upload, download], is_http1) = (order.pauses, order.to.entrance == Entrance::Route);
+        let ([upload, download], is_http1) = (order.pauses, order.to.ingress == Ingress::Route);
         let stall_max = if call.is_buffered() {
             READ_MAX
         } else {
@@ -455,7 +454,7 @@ impl Case<'_> {
     }
 
     fn response_max(&self) -> Duration {
-        let default = (self.call.order.to.entrance == Entrance::Route).then_some(120_000);
+        let default = (self.call.order.to.ingress == Ingress::Route).then_some(120_000);
         self.service
             .limits
             .timeouts
@@ -465,7 +464,7 @@ impl Case<'_> {
     }
 
     fn idle_max(&self) -> Duration {
-        let hours = if self.call.order.to.entrance == Entrance::Name {
+        let hours = if self.call.order.to.ingress == Ingress::Name {
             24
         } else {
             1

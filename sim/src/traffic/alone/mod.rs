@@ -30,7 +30,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 use wire::Wire;
-use workloads::stacks::Entrance;
+use workloads::stacks::Ingress;
 
 const EPISODES: u32 = 10;
 const ROUNDS: u32 = 10;
@@ -159,7 +159,7 @@ impl Episode {
             Level::Story,
             format!(
                 "call {id}, {} by {:?} to {:?}: {result:?}",
-                call.order.method, call.order.to.entrance, call.to
+                call.order.method, call.order.to.ingress, call.to
             ),
         );
         let response = self.wire.check_bytes(result);
@@ -169,7 +169,7 @@ impl Episode {
 
     async fn send(&self, id: usize, call: &Call) -> io::Result<Response> {
         let (order, recorder) = (&call.order, &self.wire.recorder);
-        let key = (call.client, order.to.entrance == Entrance::Http2);
+        let key = (call.client, order.to.ingress == Ingress::Http2);
         let keeps_alive = order.is_routed() && !call.is_one_shot;
         let idle = keeps_alive.then(|| lock(&self.idle).remove(&key)).flatten();
         let idle = idle.filter(|(_, used, _)| recorder.now() < *used + KEEP_ALIVE);
@@ -210,7 +210,7 @@ impl Episode {
 
     fn connect(&self, call: &Call) -> io::Result<Stream> {
         let (to, (near, far)) = (&call.order.to, wire::socket_pair(12 << 10));
-        if to.entrance == Entrance::Name {
+        if to.ingress == Ingress::Name {
             let named = Named {
                 name: to.host.clone(),
                 stack: None,

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use workloads::stacks::Entrance;
+use workloads::stacks::Ingress;
 use workloads::swarm::Swarm;
 
 /// The hosts and paths of routes. Each matches all requests of those before it.
@@ -59,7 +59,7 @@ pub(super) struct Setup {
     ports: BTreeMap<u16, Target>,
     /// By host and path, so the first one that matches wins.
     routes: BTreeMap<(usize, usize), Target>,
-    entrances: Swarm<Entrance>,
+    ingresses: Swarm<Ingress>,
     shapes: Swarm<Shape>,
     pauses_ms: Swarm<u64>,
     bug: Option<TrafficBug>,
@@ -168,7 +168,7 @@ fn draw_limits(rng: &mut impl Rng) -> Traffic {
 
 impl Setup {
     pub(super) fn draw(bug: Option<TrafficBug>, rng: &mut impl Rng) -> Self {
-        use {Entrance::*, Shape::*};
+        use {Ingress::*, Shape::*};
         let shapes = [
             HalfClose,
             Upgrade,
@@ -185,7 +185,7 @@ impl Setup {
             are_ports_taken: false,
             ports: [(7_000, draw_target(rng))].into(),
             routes: [((1, 2), draw_target(rng))].into(),
-            entrances: Swarm::draw(&[], &[(Port, 1), (Name, 1), (Route, 3), (Http2, 1)], rng),
+            ingresses: Swarm::draw(&[], &[(Port, 1), (Name, 1), (Route, 3), (Http2, 1)], rng),
             shapes: Swarm::draw(&[(Plain, 5)], &shapes.map(|shape| (shape, 1)), rng),
             pauses_ms: Swarm::draw(&[(0, 12)], &PAUSES_MS.map(|pause| (pause, 1)), rng),
             bug,
@@ -330,7 +330,7 @@ impl Setup {
         let first = self.calls.len();
         // Clients without keep-alive that call the same route can share connections.
         let popular = Some(self.draw_destination(rng))
-            .filter(|call| call.order.to.entrance == Entrance::Route && rng.random_bool(0.4));
+            .filter(|call| call.order.to.ingress == Ingress::Route && rng.random_bool(0.4));
         for _ in 0..one_of(&[1, 1, 2, 3, 4, 7], rng) {
             let mut call = popular
                 .clone()
@@ -366,19 +366,19 @@ impl Setup {
     fn draw_destination(&self, rng: &mut impl Rng) -> Call {
         let mut call = Call::default();
         let to = &mut call.order.to;
-        to.entrance = self.entrances.pick(rng);
-        match to.entrance {
-            Entrance::Port => {
+        to.ingress = self.ingresses.pick(rng);
+        match to.ingress {
+            Ingress::Port => {
                 to.port = rng.random_range(7_000..=7_001);
                 call.to = self.ports.get(&to.port).copied();
             }
-            Entrance::Name => {
+            Ingress::Name => {
                 let (service, port) = *call.to.insert(draw_target(rng));
                 to.slot = rng.random_bool(0.3).then(|| rng.random_range(1..=3));
                 let slot = to.slot.map_or(String::new(), |slot| format!("{slot}."));
                 (to.host, to.port) = (format!("{slot}s{service}"), port);
             }
-            Entrance::Route | Entrance::Http2 => {
+            Ingress::Route | Ingress::Http2 => {
                 let (host, path) = (one_of(&ASKED_HOSTS, rng), one_of(&ASKED_PATHS, rng));
                 (to.host, to.port, to.prefix) = (host.0.to_owned(), 80, path.0.to_owned());
                 let mut routes = self.routes.iter();
@@ -405,10 +405,10 @@ impl Setup {
             order.delay = ms(307);
         }
         order.shape = self.shapes.pick(rng);
-        match (order.shape, order.to.entrance) {
-            (Shape::Upgrade, Entrance::Route) => (order.method, order.response_bytes) = ("GET", 0),
-            (Shape::HalfClose, Entrance::Port | Entrance::Name) => {}
-            (Shape::BrokenRequest, Entrance::Route | Entrance::Http2) => {}
+        match (order.shape, order.to.ingress) {
+            (Shape::Upgrade, Ingress::Route) => (order.method, order.response_bytes) = ("GET", 0),
+            (Shape::HalfClose, Ingress::Port | Ingress::Name) => {}
+            (Shape::BrokenRequest, Ingress::Route | Ingress::Http2) => {}
             (Shape::Upgrade | Shape::HalfClose | Shape::BrokenRequest, _) => {
                 order.shape = Shape::Plain
             }

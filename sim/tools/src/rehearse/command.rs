@@ -35,7 +35,7 @@ pub(crate) struct RehearseArgs {
     #[command(flatten)]
     options: Options,
     /// Accept a known risk, so that no limit applies to it: service/NAME, topic/NAME, managers,
-    /// entrance, MACHINE or zone=NAME; repeatable
+    /// ingress, MACHINE or zone=NAME; repeatable
     #[arg(long, value_name = "NAME")]
     accept: Vec<String>,
     /// Write the advice to a new Compose override file, and rehearse again with it
@@ -186,7 +186,7 @@ fn replay(stage: &Arc<Stage>, outages: &[String], seed: u64) -> Result<(String, 
     let figures = report.rehearsed.iter().flat_map(|it| &it.figures);
     for (watched, figures) in stage.subjects().iter().zip(figures) {
         let failed = figures.failed_calls.filter(|count| *count > 0);
-        let failed = failed.map(|count| format!(" (failed calls: {count})"));
+        let failed = failed.map(|count| format!(" (failed requests: {count})"));
         println!(
             "  {:24} {}{}",
             watched.label,

@@ -222,7 +222,7 @@ fn conclude(
     let effects = rehearsal::effects(stage, &runs, &replay).ok_or_else(|| {
         let why = broken_runs.first().map_or("", |it| &it.failure);
         format!(
-            "no run of {name} came to its end: {why}\nThis is a bug. Please report it with: {}",
+            "no run of {name} completed: {why}\nThis is a bug. Please report it with: {}",
             replay(1)
         )
     })?;

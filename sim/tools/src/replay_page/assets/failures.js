@@ -49,7 +49,7 @@ function showVerdict() {
   const verdict = names.length ? `Failed: ${names.join(", ")}` : "Passed";
   Object.assign(byId("verdict"), { textContent: names.length ? verdict : run.scenario, className: names.length ? "bad" : "" });
   document.title = `${run.scenario}, seed ${run.seed}: ${verdict}`;
-  const cut = (what, end) => end && `The run is too long: ${what} after ${seconds(end, 1)} are left out.`;
+  const cut = (what, end) => end && `The run is too long: ${what} after ${seconds(end, 1)} are omitted.`;
   byId("about").textContent = [
     `Simulated run${names.length ? ` of ${run.scenario}` : ""}, seed ${run.seed}, profile ${run.profile || "unknown"}:`,
     `${seconds(runEnd, 1)}, ${events.length.toLocaleString("en")} events, trace ${run.hash.slice(0, 16)}.`,
@@ -70,7 +70,7 @@ function failureCard(failure) {
     goToFailure(failure);
     byId("run").scrollIntoView();
   };
-  const title = name ? `Broken invariant: ${name}` : "Failed check";
+  const title = name ? `Violated invariant: ${name}` : "Failed check";
   const latest = faults.filter((one) => one.at <= at).sort((a, b) => b.end - a.end).slice(0, FAULTS_MAX);
   return element(
     "div",
@@ -99,7 +99,7 @@ function historyPicture(list) {
   const percent = (time) => (100 * times.indexOf(time)) / Math.max(1, times.length - 1);
   const row = (one) => {
     const style = `margin-left: ${percent(one.at)}%; margin-right: ${100 - percent(endOf(one))}%`;
-    const ends = [`called ${seconds(one.at)}`, one.end == null ? "no answer" : `answered ${seconds(one.end)}`];
+    const ends = [`called ${seconds(one.at)}`, one.end == null ? "no response" : `answered ${seconds(one.end)}`];
     return element(
       "button",
       { className: `operation ${one.isWrong ? "wrong" : ""}`, onclick: () => zoomTo([one], one) },

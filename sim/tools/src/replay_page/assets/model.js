@@ -169,7 +169,7 @@ function answerOf(operation) {
 
 function describeAnswer(operation) {
   const answer = answerOf(operation);
-  if (!answer) return "No answer.";
+  if (!answer) return "No response.";
   const period = periodAt(answer.place, answer.at);
   const role = period ? `, which saw itself as ${describePeriod(period)}` : "";
   return `Answered by ${answer.place}${role}${describeLog(answer.place, answer.at)}.`;

@@ -1,4 +1,4 @@
-// Services: their tasks, their serving copies and the calls to them.
+// Services: their tasks, their serving replicas and the requests to them.
 
 /** Calls that went wrong belong to one burst unless they are this far apart. */
 const BURST_GAP_US = 5e6;
@@ -17,7 +17,7 @@ const services = Object.entries(run.details?.services ?? {})
   })
   .sort((a, b) => harmOf(b) - harmOf(a));
 
-/** Only for the order. A second without copies weighs as much as its five calls. */
+/** Only for the order. A second without replicas weighs as much as its five requests. */
 function harmOf({ calls, shortages }) {
   const weights = shortages.flat().map((step) => ((step.end - step.at) / 1e6) * (step.count ? 0.001 : 5));
   return calls.failed.length + calls.retried.length / 10 + weights.reduce((sum, weight) => sum + weight, 0);
@@ -30,7 +30,7 @@ function servingSpans({ host, serving_us }) {
   return cuts.reduce(without, serving_us ? [serving_us] : []).filter(([from, to]) => from < to);
 }
 
-/** The periods in which the numbers of serving and of wanted copies do not change. */
+/** The periods in which the numbers of serving and of desired replicas do not change. */
 function countCopies({ wanted, processes }) {
   const spans = processes.flatMap(servingSpans);
   const times = [...new Set([...spans.flat(), ...wanted.map(([at]) => at)])].sort((a, b) => a - b);
@@ -45,20 +45,20 @@ function countCopies({ wanted, processes }) {
     if (last?.count === count && last.of === of) continue;
     if (last) last.end = at;
     reached = Math.min(of, Math.max(reached, count));
-    steps.push({ at, end: runEnd, count, of, isShort: count + done < reached, text: `${count} of ${of} copies up` });
+    steps.push({ at, end: runEnd, count, of, isShort: count + done < reached, text: `${count} of ${of} replicas up` });
   }
   return steps;
 }
 
 function burstsOf(name, calls) {
-  const words = { failed: "failed", retried: "needed another try" };
+  const words = { failed: "failed", retried: "retried" };
   const all = Object.values(calls).flat();
   return Object.keys(words).flatMap((outcome) =>
     runsOf(calls[outcome], (last, next) => next - last < BURST_GAP_US).map((times) => {
       const [at, end] = [times[0], times.at(-1)];
       const total = all.filter((time) => at <= time && time <= end).length;
       const share = total > times.length ? `${times.length} of ${total} calls` : counted(total, "call");
-      return { at, end, place: `calls to ${name}`, isBad: outcome === "failed", text: `${share} ${words[outcome]}` };
+      return { at, end, place: `requests to ${name}`, isBad: outcome === "failed", text: `${share} ${words[outcome]}` };
     }),
   );
 }

@@ -26,7 +26,7 @@ function wordsOf(event) {
   if (place === FLEET_LANE) {
     const created = taskIn(text, "created");
     const waits = created && (assignedAt.get(created) ?? runEnd) - event.at > TOGETHER_US;
-    if (waits) return { who: text.split(" ")[1], what: "waiting for a place" };
+    if (waits) return { who: text.split(" ")[1], what: "pending" };
     if (ROUTINE.test(text)) return undefined;
     const message = text.replace(/^\S+: | \((task|epoch) \d+\)/g, "");
     if (text.startsWith("task.assigned")) return { who: message.replace("assigned to", "on"), what: "placed" };
@@ -51,17 +51,17 @@ const happenings = [...Map.groupBy(storyEvents.filter((event) => event.words), (
   })
   .sort((a, b) => a.at - b.at);
 
-/** What the users of a service have noticed, and what its copies did. */
+/** What the users of a service have noticed, and what its replicas did. */
 function describeHarm({ shortages, calls }) {
   const steps = shortages.flat();
   const least = steps.toSorted((a, b) => a.count - b.count)[0];
   const total = (some) => seconds(some.reduce((sum, step) => sum + step.end - step.at, 0), 1);
   const parts = [];
-  if (least?.count === 0) parts.push(`no copy up for ${total(steps.filter((step) => step.count === 0))}`);
-  else if (least) parts.push(`short of copies for ${total(steps)} (at worst ${least.count} of ${least.of})`);
-  if (calls.failed.length) parts.push(`${counted(calls.failed.length, "call")} failed`);
-  else if (calls.answered.length) parts.push("no call failed");
-  if (calls.retried.length) parts.push(`${calls.retried.length} needed another try`);
+  if (least?.count === 0) parts.push(`no replica up for ${total(steps.filter((step) => step.count === 0))}`);
+  else if (least) parts.push(`degraded for ${total(steps)} (at worst ${least.count} of ${least.of})`);
+  if (calls.failed.length) parts.push(`${counted(calls.failed.length, "request")} failed`);
+  else if (calls.answered.length) parts.push("no request failed");
+  if (calls.retried.length) parts.push(`${calls.retried.length} retried`);
   return parts.join(", ");
 }
 
@@ -83,11 +83,11 @@ function showStory() {
   const spared = services.filter((service) => !harmed.includes(service)).map((service) => service.name);
   const lines = harmed.map((service) => element("li", {}, element("b", {}, `${service.name}: `), `${describeHarm(service)}.`));
   const part = (title, ...children) => element("div", {}, element("h2", {}, title), ...children);
-  const note = spared.length && element("p", { className: "dim" }, `No lost copy and no failed call: ${listed(spared)}.`);
+  const note = spared.length && element("p", { className: "dim" }, `Unaffected: ${listed(spared)}.`);
   // The card of a failure is more important.
   const shown = failures.length ? 4 : STORY_LINES_MAX;
   if (happenings.length && !marked.some((event) => event.key)) byId("story").append(part("What happened", foldedList(happenings.map(storyLine), shown, "moments")));
-  if (services.length) byId("story").append(part("What it did to the services", foldedList(lines, shown / 2, ""), note));
+  if (services.length) byId("story").append(part("Impact on services", foldedList(lines, shown / 2, ""), note));
 }
 
 /** The share of the branches that fail like the run, by the time at which they left it. */
