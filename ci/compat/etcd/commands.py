@@ -142,7 +142,7 @@ COMMANDS = [
     c("get", "a", "--rev", "10"),
     background(["watch", "a", "--rev", "5"]),
     # Cluster
-    c("member", "list", learns={"member": r"^([0-9a-f]+),"}, varies=[(r"^[0-9a-f]+, ", "ID, "), (r"http://127[^,]*", "URL")], needed=True),
+    c("member", "list", learns={"member": r"^([0-9a-f]+),"}, varies=[(r"(?m)^[0-9a-f]+, ", "ID, "), (r"http://127[^,]*", "URL")], needed=True),
     c("member", "list", "-w", "table", varies=[(r"http://127[^ ]*", "URL"), (r"[|│] +[0-9a-f]+ ", "| ID "), (r"[-+─]+\n?", "-\n"), (r" +", " ")]),
     c("member", "promote", "99"),
     c("member", "remove", "99"),

@@ -168,6 +168,8 @@ class Servers:
         """Starts the managers n1, n2, ... and returns their endpoints for etcd's clients."""
         if IS_DEGRADED and count == 1:
             endpoints = self.managers(3, host, prefix, security, flags)
+            wait_for("all client URLs", lambda: all(
+                member.get("clientURLs") for member in post(endpoints[0], "cluster/member/list")["members"]))
             self.kill("n3")
             del self.endpoints["n3"]
             self.wait_until_healthy()

@@ -1,11 +1,9 @@
 """curl and etcdctl over TLS, with an API key that may use only some keys."""
 
 import json
-import os
 import re
-import subprocess
 
-from servers import Servers, b64, output, wait_for
+from servers import Servers, b64, output
 
 
 def curl(path, token, **body):
@@ -18,11 +16,8 @@ def create_key(*words):
 
 
 with Servers() as servers:
-    [endpoint] = servers.managers(1)
+    [endpoint] = servers.managers(1, security="password")
     admin, shop = create_key("ann", "--all"), create_key("shop", "--grant", "operate:key/shop/")
-    servers.seaworthy("cluster", "auth", "warn")
-    require = [os.environ["SEAWORTHY"], "cluster", "auth", "required", "--endpoints", servers.http]
-    wait_for("certificates", lambda: subprocess.run(require, capture_output=True).returncode == 0)
 
     name = shop.split("-")[1]
     token = curl("auth/authenticate", "", name=name, password=shop)["token"]
