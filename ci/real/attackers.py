@@ -1,4 +1,4 @@
-"""The attacks of `attacks`: few bytes or rights that could cost a manager much memory or time."""
+"""The attacks of `attacks`: small requests that could cost a manager much memory or time."""
 
 import collections
 import contextlib

@@ -1,4 +1,4 @@
-"""A Kubernetes API server with mutual TLS to its store, and a client that costs little processor time."""
+"""A Kubernetes API server with mutual TLS to its store, and a client that costs little CPU time."""
 
 import base64
 import concurrent.futures

@@ -202,7 +202,7 @@ class Servers:
         return json.loads(self.seaworthy("api-key", "create", *words, "--output=json"))
 
     def kubernetes(self, endpoints, token, *flags):
-        """Starts an API server of Kubernetes on PORT. `token` has all rights."""
+        """Starts an API server of Kubernetes on PORT. `token` has all permissions."""
         key = self.write("accounts.key", output("openssl", "genrsa", "2048"))
         self.start(
             "kubernetes", "kube-apiserver", "--etcd-servers", ",".join(map(url, endpoints)),

@@ -48,7 +48,7 @@ with Servers() as servers:
     assert get(endpoint, "/readyz") == get(endpoint, "/livez") == "ok\n"
     assert "seaworthy_" in get(endpoint, "/metrics")
 
-    # A certificate has the rights of the oldest valid key of its user.
+    # A certificate has the permissions of the oldest valid key of its user.
     assert "no valid API key" in etcdctl("shop", "get", "shop/a")
     assert not kafka_answers(servers.context("shop"))
     first = servers.create_key("shop", "--grant=operate:key/shop/")

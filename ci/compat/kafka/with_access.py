@@ -1,4 +1,4 @@
-"""Checks of TLS, SASL, rights and quotas, with the client that KAFKA_CLIENT names.
+"""Checks of TLS, SASL, permissions and quotas, with the client that KAFKA_CLIENT names.
 
 They leave the cluster with auth `required`.
 """
@@ -165,8 +165,8 @@ def logins():
     assert Client(key).read(topic, name("shop"), 7) == sent + ["admin"]
 
 
-def rights():
-    """Rights by prefix of topic and group"""
+def permissions():
+    """Permissions by prefix of topic and group"""
     key, topic = key_with(*SHOP, "read:topic/news-"), new_topic("news")
     seaworthy("topic", "produce", topic, "hello")
     assert Client(key).read(topic, name("shop"), 1) == ["hello"]
@@ -211,4 +211,4 @@ def quotas():
 if __name__ == "__main__":
     require_auth()
     # Each call of kcat has its own connections.
-    report([logins, rights, quotas] + ([] if Client is Kcat else [revocation]))
+    report([logins, permissions, quotas] + ([] if Client is Kcat else [revocation]))
