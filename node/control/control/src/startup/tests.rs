@@ -570,8 +570,7 @@ fn recover_from_bootstrap(dir: &mut TestDir) -> (Index, String) {
     (rebuilt.applied, logged)
 }
 
-/// Corrupts the records of a snapshot: the corruption is only found when the file is read to its
-/// end.
+/// Corrupts the records of a snapshot, which is only found when the file is read to its end.
 fn corrupt_snapshot(dirs: &Dirs, index: u64) {
     let path = dirs.snapshots.join(snapshot::file_name(index, 2));
     let mut bytes = fs::read(&path).unwrap();
