@@ -25,7 +25,7 @@ const LISTED_TASKS_MAX: usize = 1_000;
 ///
 /// `InvalidArgument` without a fault or with more than 100; `NotFound` if one selects no machine.
 pub fn predict(input: &Input, request: &WhatIfRequest) -> Result<WhatIfAnswer, Error> {
-    let (machines, before) = (Machines::of(input), &input.state.fleet.view);
+    let machines = Machines::of(input);
     let faults = Faults::select(&machines, request)?;
     let managers = majorities::managers(input, &faults);
     let (after, complete) = faults.inflict(input, managers.has_majority);
@@ -33,7 +33,7 @@ pub fn predict(input: &Input, request: &WhatIfRequest) -> Result<WhatIfAnswer, E
         faults: faults.describe(),
         topics: majorities::topics(input, &faults, managers.has_majority),
         floating_ips: floating_ips::effects(input, &faults, managers.has_majority),
-        volumes: volumes(before, &faults),
+        volumes: volumes(input, &faults),
         notes: machines.notes(input),
         managers,
         complete,
@@ -312,8 +312,21 @@ fn service_effect(
     }
 }
 
-/// The volumes that their services put into backups.
-pub(crate) fn backed_up(view: &ClusterView) -> BTreeSet<&String> {
+/// The volumes that their services or the schedule put into backups.
+pub(crate) fn backed_up(input: &Input) -> BTreeSet<&String> {
+    let (view, schedule) = (&input.state.fleet.view, &input.state.backup_status.schedule);
+    if schedule
+        .as_ref()
+        .is_some_and(|schedule| schedule.without_volumes)
+    {
+        return BTreeSet::new();
+    }
+    let scheduled = view.volumes.values().filter(|volume| {
+        schedule.as_ref().is_some_and(|schedule| {
+            schedule.all_volumes && volume.worker_path.is_none()
+                || schedule.volumes.contains(&volume.name)
+        })
+    });
     let mounts = view.tasks.values().flat_map(|task| {
         task.volumes
             .iter()
@@ -324,11 +337,12 @@ pub(crate) fn backed_up(view: &ClusterView) -> BTreeSet<&String> {
             .get(id)
             .is_some_and(|service| service.current.spec.backs_up(name))
     });
-    wanted.map(|(_, name)| name).collect()
+    let scheduled = scheduled.map(|volume| &volume.name);
+    wanted.map(|(_, name)| name).chain(scheduled).collect()
 }
 
-fn volumes(view: &ClusterView, faults: &Faults<'_>) -> Vec<VolumeEffect> {
-    let backed_up = backed_up(view);
+fn volumes(input: &Input, faults: &Faults<'_>) -> Vec<VolumeEffect> {
+    let (view, backed_up) = (&input.state.fleet.view, backed_up(input));
     let with_files = view.volumes.values().filter(|volume| volume.copy.is_some());
     let effects = with_files.filter_map(|volume| {
         if volume.is_replicated {

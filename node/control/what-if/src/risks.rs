@@ -45,7 +45,7 @@ pub fn risks(input: &Input) -> RisksAnswer {
         .risks
         .extend(floating_ips::risks(input, &machines, &of_managers));
     answer.risks.extend(groups.topics());
-    let backed_up = backed_up(view);
+    let backed_up = backed_up(input);
     let unsaved = view.volumes.values().filter(|volume| {
         volume.copy.is_some() && !volume.is_replicated && !backed_up.contains(&volume.name)
     });

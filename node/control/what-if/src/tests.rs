@@ -286,6 +286,24 @@ fn database_names_its_callers_and_is_never_scaled() {
 }
 
 #[test]
+fn volumes_of_the_backup_schedule_count_as_backed_up() {
+    for (all_volumes, named, expected) in [
+        (false, "other", false),
+        (false, "data", true),
+        (true, "other", true),
+    ] {
+        let mut input = cluster("abc", 3);
+        input.service("db", 1, with_volume);
+        let status = std::sync::Arc::make_mut(&mut input.state.backup_status);
+        let schedule = status.schedule.insert(Default::default());
+        (schedule.all_volumes, schedule.volumes) = (all_volumes, vec![named.to_owned()]);
+        assert_eq!(input.ask("", "", "m1").volumes[0].is_in_backups, expected);
+        let notes = risks(&input).notes.concat();
+        assert_eq!(notes.contains("backups do not include"), !expected);
+    }
+}
+
+#[test]
 fn peers_on_one_machine_are_told_to_move_apart() {
     let mut input = cluster("a", 1);
     for name in ["s-a", "s-b", "s-c"] {
