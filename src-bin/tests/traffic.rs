@@ -427,6 +427,42 @@ fn the_proxy_outlives_its_worker_and_is_replaced_without_a_failed_call() {
     w1.proxies(0);
 }
 
+#[test]
+fn an_ipv4_publish_address_closes_the_ipv6_sockets_of_the_running_proxy() {
+    if TcpListener::bind("[::1]:0").is_err() {
+        return test_skip::skip("needs IPv6");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let mut servers = three(dir.path());
+    servers.iter_mut().for_each(Server::start);
+    whole(&servers);
+    let http = servers[0].http;
+    let token: Value = ask(http, "POST", "/v1/tokens", "{}").unwrap();
+    let (token, port) = (token["token"].as_str().unwrap(), free_ports(1)[0].port());
+    let mut worker = Worker::start(dir.path(), 1, &servers, token, port);
+    // A worker that listens on loopback publishes only there.
+    let open = format!("--advertise {} --listen 0.0.0.0", worker.http);
+    let line = worker.line.replace("--listen 127.0.0.1", &open);
+    let mut restart_with = |flag: &str| {
+        worker.stop("KILL");
+        worker.line = line.replace("--publish-address 127.0.0.1", flag);
+        worker.restart();
+    };
+    let wait_for_ports = |has_ipv6: bool| {
+        until(WAIT_TIMEOUT, &format!("IPv6: {has_ipv6}"), || {
+            let is_open = |host| TcpStream::connect((host, port)).is_ok();
+            (is_open("::1") == has_ipv6 && is_open("127.0.0.1")).then_some(())
+        });
+    };
+    restart_with("");
+    let ports = json!([{ "host": port, "target": 80 }]);
+    let spec = json!({ "name": "web", "command": ["sleep", "600"], "ports": ports });
+    let _: Value = ask(http, "POST", "/v1/services", &spec.to_string()).unwrap();
+    wait_for_ports(true);
+    restart_with("--publish-address 0.0.0.0");
+    wait_for_ports(false);
+}
+
 /// N-F2, U-12.
 #[test]
 fn a_reset_makes_an_open_breaker_half_open() {

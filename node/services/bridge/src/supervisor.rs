@@ -419,8 +419,9 @@ impl Loop {
         for (id, service) in &table.services {
             let stays = |role: Role, port: u16| {
                 let name = role.name(format!("0.0.0.0:{port}"));
+                let is_ipv4 = !self.shared.is_dual_stack || service.ipv4_ports.contains(&port);
                 match state.sockets.get(&name) {
-                    Some(socket) if service.ipv4_ports.contains(&port) => !sockets::is_ipv6(socket),
+                    Some(socket) if is_ipv4 => !sockets::is_ipv6(socket),
                     Some(_) => !state.ipv4_sockets.contains(&name),
                     None => true,
                 }
