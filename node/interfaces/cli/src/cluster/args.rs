@@ -163,7 +163,8 @@ Examples:
   seaworthy cluster upgrade
   seaworthy cluster upgrade --restart   first restart all nodes with the installed binary
 
-Until the feature level is raised, any node can be rolled back to its previous version.")]
+Until the feature level is raised, any node can be rolled back to its previous version.
+Afterwards older CLIs stop working: upgrade them first, also in CI and on hosts that take backups.")]
     Upgrade(Upgrade),
     /// Perform a rolling restart of the managers, leader last, and optionally of the workers
     #[command(after_help = "\

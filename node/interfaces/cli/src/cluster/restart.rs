@@ -35,7 +35,8 @@ pub(crate) async fn upgrade(
         format!(
             "all nodes support feature level {level}; the cluster has level {before}\nAfter \
              `seaworthy cluster upgrade`, no node can be downgraded to a version that does \
-             not support it.\n"
+             not support it, and older CLIs stop working. Upgrade those first, also in CI and \
+             on hosts that take backups.\n"
         )
     } else {
         format!("feature level raised from {before} to {level}\n")

@@ -64,7 +64,10 @@ pub fn decode<T: DeserializeOwned>(json: Value) -> Result<T, ApiError> {
 
 fn decode_response<T: DeserializeOwned>(json: &Value, writes: bool) -> Result<T, ApiError> {
     T::deserialize(json).map_err(|error| {
-        let message = format!("cannot decode the response of the cluster: {error}");
+        let message = format!(
+            "cannot decode the response of the cluster; if it runs a newer version, upgrade this \
+             CLI: {error}"
+        );
         unreadable(message, writes)
     })
 }

@@ -341,7 +341,7 @@ fn read_invitation(argument: &str) -> Result<Invitation, Error> {
     let parse = |text: &str| {
         let hint = "copy the whole command that `seaworthy cluster invite` prints on a manager";
         let parsed = text.trim().parse::<Invitation>();
-        parsed.map_err(|_| Error::usage("this is not a complete invitation", hint))
+        parsed.map_err(|_| Error::usage("the invitation is incomplete, or from version 0.1", hint))
     };
     if argument == "-" {
         let line = io::stdin().lines().next().and_then(Result::ok);
