@@ -79,7 +79,13 @@ async fn probe(job: Job, check: StorageCheck) -> Result<(), String> {
     let env = &job.setup.env;
     let random = env.rngs.stream("storage probe").next_u64();
     let name = format!("{random:016x}-{}.probe", env.clock.wall_ms());
-    put(&storage, &name).await?;
+    put(&storage, &name).await.map_err(|why| {
+        if is_directory(&check.location) && why.contains("Permission denied") {
+            format!("{why}; with the packages, managers run as the user seaworthy")
+        } else {
+            why
+        }
+    })?;
     let examined = examine(&job, &storage, &check, &name).await;
     let deleted = storage.delete(&name).await;
     examined?;

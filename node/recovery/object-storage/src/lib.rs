@@ -109,7 +109,14 @@ fn open_s3(
         let Some(Ok(key)) = known.map(|name| name.parse()) else {
             continue;
         };
-        is_loopback |= name.starts_with("AWS_ENDPOINT") && is_on_loopback(value);
+        let is_plain = name.starts_with("AWS_ENDPOINT") && value.starts_with("http://");
+        if is_plain && !is_on_loopback(value) && !variables.contains_key("AWS_ALLOW_HTTP") {
+            return Err(format!(
+                "{name} has no TLS, so the cluster's data would not be encrypted: use https://, \
+                 or set AWS_ALLOW_HTTP=true on a network that you trust"
+            ));
+        }
+        is_loopback |= is_plain && is_on_loopback(value);
         builder = builder.with_config(key, value);
     }
     if is_loopback {

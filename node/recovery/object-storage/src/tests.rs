@@ -112,6 +112,15 @@ async fn unfinished_backup_is_private_and_removed_when_it_is_abandoned() {
 }
 
 #[test]
+fn an_endpoint_without_tls_must_be_allowed() {
+    let mut variables = BTreeMap::from([("AWS_ENDPOINT_URL".into(), "http://nas:9000".into())]);
+    let refusal = open("s3://bucket", &variables, Access::Read).err().unwrap();
+    assert!(refusal.contains("AWS_ALLOW_HTTP=true"), "{refusal}");
+    variables.insert("AWS_ALLOW_HTTP".into(), "true".into());
+    assert!(open("s3://bucket", &variables, Access::Read).is_ok());
+}
+
+#[test]
 fn only_loopback_is_accessed_without_tls() {
     for url in [
         "http://127.0.0.1:9000",

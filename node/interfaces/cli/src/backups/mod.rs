@@ -302,7 +302,8 @@ fn location<'a>(flag: Option<&'a String>, context: &'a Context) -> Result<&'a St
     flag.or(context.variables.get(STORAGE_VARIABLE))
         .ok_or_else(|| {
             let hint = format!(
-                "use --storage DIR or --storage s3://BUCKET/PREFIX, or set {STORAGE_VARIABLE}"
+                "use --storage DIR or --storage s3://BUCKET/PREFIX, or set {STORAGE_VARIABLE}; \
+                 `seaworthy backup schedule show` prints the storage of the schedule"
             );
             Error::usage("missing --storage", hint)
         })

@@ -37,9 +37,14 @@ impl Fleet {
             return Ok(());
         }
         errors.truncate(LISTED_WORKERS_MAX);
+        // Converting a volume back needs its quorum.
+        let alternative = match self.view.volumes.get(volume) {
+            Some(found) if found.is_replicated => " first",
+            _ => ", or keep the volume local",
+        };
         conflict(format!(
             "replicated volume {volume} needs three machines that can store replicas, and the \
-             cluster has {capable}: add machines, or keep the volume local{}",
+             cluster has {capable}: add machines{alternative}{}",
             errors.concat()
         ))
     }
