@@ -1,11 +1,12 @@
 //! A stack and the daily commands, with real processes. `ci/e2e` does this with containers.
 
-use crate::common::{PROGRAM, Server, ask, free_ports, logged, signal, three, whole};
+use crate::common::{PROGRAM, Server, ask, free_ports, logged, signal, three, until, whole};
 use serde_json::Value;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Command};
+use std::time::Duration;
 
 /// `web` fails unless `set_up` has ended before it starts.
 const COMPOSE: &str = r#"
@@ -111,6 +112,41 @@ fn a_stack_follows_its_file() {
     exports(&shell);
     runs_daily_commands(&shell, listen);
     changes_and_removes(&shell);
+    reports_exits(&shell);
+}
+
+/// Both end as their restart policies allow, and must not go unnoticed.
+fn reports_exits(shell: &Shell) {
+    let services = r#"
+name: ends
+services:
+  db:
+    x-process: true
+    command: sh -c 'until test -e $HERE/stop; do sleep 0.1; done'
+    healthcheck: {test: 'true', interval: 200ms}
+  report: {x-process: true, command: sh -c false, x-schedule: '* * * * *'}
+  setup: {x-process: true, command: sh -c true}
+"#;
+    let wait_for = |expected: &[&str]| {
+        until(Duration::from_secs(240), &format!("{expected:?}"), || {
+            let health: Value = ask(shell.manager, "GET", "/v1/cluster/health", "").ok()?;
+            let conditions = health["conditions"].as_array().into_iter().flatten();
+            let mut found = Vec::from_iter(conditions.filter_map(|condition| {
+                let name = condition["object"].as_str()?.strip_prefix("ends-")?;
+                Some(format!("{name} {}", condition["kind"].as_str()?))
+            }));
+            found.sort();
+            (found == expected).then_some(())
+        });
+    };
+    shell.write("ends.yaml", services);
+    shell.run("apply -f ends.yaml --wait", 0);
+    shell.write("stop", "");
+    wait_for(&["db service_exited", "report job_failed"]);
+    fs::remove_file(shell.dir.join("stop")).unwrap();
+    shell.run("service restart ends-db", 0);
+    shell.run("service scale ends-report 0", 0);
+    wait_for(&[]);
 }
 
 fn creates(shell: &Shell) {

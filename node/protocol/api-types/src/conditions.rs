@@ -176,6 +176,9 @@ kinds! {
     /// No task of the service runs on a worker that responds.
     ServiceDown "service_down": Failure Services "ServiceDown",
         ["service is down", "services are down"], EXPLAIN;
+    /// A server has exited with code 0, which its restart policy takes for a completed job.
+    ServiceExited "service_exited": Failure Services "Degraded",
+        ["service has exited", "services have exited"], "seaworthy service restart NAME";
     /// More than 5% of the requests to the service fail.
     CallsFail "calls_fail": Failure Services "ServiceFails",
         ["service has failing requests", "services have failing requests"], EXPLAIN;
@@ -239,6 +242,9 @@ kinds! {
     /// The service has fewer tasks than it asks for.
     TasksMissing "tasks_missing": Warning Services "TaskWaits",
         ["service is missing tasks", "services are missing tasks"], EXPLAIN;
+    /// The last run of the scheduled job has failed.
+    JobFailed "job_failed": Warning Services "Degraded",
+        ["scheduled job has failed", "scheduled jobs have failed"], "seaworthy service logs NAME";
     /// All replicas of the service run on one worker, although another one has capacity.
     ReplicasColocated "replicas_colocated": Warning Services "Degraded",
         ["service depends on one worker", "services depend on one worker"],

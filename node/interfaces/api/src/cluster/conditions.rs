@@ -5,7 +5,7 @@
 //! nothing that grows with the cluster.
 
 use crate::Api;
-use crate::cluster::crash_loops;
+use crate::cluster::{crash_loops, exits};
 use crate::topics::topic_info;
 use crate::traffic::certificates;
 use api_types::cluster::DiskSpace;
@@ -351,6 +351,7 @@ fn of_all_but_task_counts(
     ));
     if crash_loops::are_reported(api) {
         found.extend(crash_loops::of_services(cluster, api.handle.log_time_ms()));
+        found.extend(exits::conditions(&cluster.fleet.view));
         found.extend(of_colocated_replicas(&cluster.fleet));
     }
     for (service, copies) in scheduler::standby::under_replicated_uploads(&cluster.fleet.view) {
