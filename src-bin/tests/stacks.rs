@@ -147,6 +147,24 @@ services:
     shell.run("service restart ends-db", 0);
     shell.run("service scale ends-report 0", 0);
     wait_for(&[]);
+
+    let apply_fails = |services: &str, why: &str| {
+        shell.write("early.yaml", &format!("name: early\nservices:\n{services}"));
+        shell.assert_output("apply -f early.yaml --wait", 1, why);
+    };
+    let exits = "x-process: true, command: sh -c true";
+    let port = free_ports(1)[0].port();
+    apply_fails(
+        &format!("  web: {{{exits}, ports: ['{port}:80']}}"),
+        "early-web is down",
+    );
+    apply_fails(
+        &format!(
+            "  db: {{{exits}, healthcheck: {{test: 'false'}}}}\n  \
+             app: {{{exits}, depends_on: {{db: {{condition: service_healthy}}}}}}"
+        ),
+        "early-db has not become healthy: it has exited",
+    );
 }
 
 fn creates(shell: &Shell) {

@@ -40,7 +40,7 @@ use client::remote::Remote;
 use rt::Instant;
 use serde_json::{Value, json};
 use service::Spec;
-use service::spec::Mode;
+use service::spec::{Mode, RestartCondition};
 use service::status::Phase;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -431,6 +431,7 @@ pub(crate) async fn wait_until_converged(
             if remote.clock.now() >= since.plus(Duration::from_millis(monitor_ms)) {
                 check_rolled_back(&now, version)?;
                 check_job(&now, remote).await?;
+                check_server(&now)?;
                 reasons::check_ports(&now, remote, context).await?;
                 reasons::await_certificates(&now, remote, context).await;
                 return Ok(());
@@ -483,6 +484,26 @@ pub(crate) async fn check_job(now: &ServiceInfo, remote: &Remote) -> Result<(), 
         )),
         None => Ok(()),
     }
+}
+
+/// Whether all tasks have ended and are not restarted.
+pub(crate) fn has_exited(now: &ServiceInfo) -> bool {
+    now.completed_tasks > 0 && now.running_tasks == 0 && now.spec.schedule.is_none()
+}
+
+/// `on-failure` is the default of Compose files, so a server that exits with code 0 converges like
+/// a job. Its ports and routes tell them apart.
+fn check_server(now: &ServiceInfo) -> Result<(), Error> {
+    let (name, spec) = (&now.name, &now.spec);
+    let is_server = !spec.ports.is_empty() || !spec.routes.is_empty();
+    if is_server && spec.restart.condition == RestartCondition::OnFailure && has_exited(now) {
+        let message = format!("{name} is down: it exited with code 0, so it was not restarted");
+        let hint = format!(
+            "see `seaworthy service logs {name} --all`; if it is a job, set `restart: \"no\"`"
+        );
+        return Err(Error::local(message, hint));
+    }
+    Ok(())
 }
 
 /// A rollout that was rolled back is a failure of the command that started it.

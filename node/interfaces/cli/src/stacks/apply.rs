@@ -6,7 +6,7 @@
 
 use crate::services::reasons::{self, Reasons};
 use crate::services::{
-    POLL_INTERVAL, check, check_job, explain, failed_task, of, read_file, show,
+    POLL_INTERVAL, check, check_job, explain, failed_task, has_exited, of, read_file, show,
     wait_until_converged, wait_until_removed,
 };
 use crate::stacks::args::ApplyStack;
@@ -648,6 +648,10 @@ impl Run<'_> {
                     if self.versions.get(needs) != Some(&now.version) =>
                 {
                     "it was rolled back"
+                }
+                _ if is_met && *condition == Condition::Healthy && has_exited(&now) => {
+                    check_job(&now, self.remote).await?;
+                    "it has exited"
                 }
                 _ if is_met => return check_job(&now, self.remote).await,
                 _ if self.remote.clock.now() >= self.deadline => "timeout",
