@@ -284,7 +284,7 @@ class WorkerLargeReports(Attack):
         self.numbers = itertools.count(1000)
 
     def steal_identity(self, cluster, cleanup):
-        """Lets a real worker register, and ends it before it has tasks."""
+        """Lets a real worker register, and freezes it. One that has quit would get no tasks."""
         os.mkdir("data/secrets")
         run("mount", "-t", "tmpfs", "-o", "size=16m,mode=700", "tmpfs", "data/secrets")
         cleanup.callback(run, "umount", "data/secrets")
@@ -293,17 +293,21 @@ class WorkerLargeReports(Attack):
             "worker", "start", "--name=w1", f"--data-dir={self.WORKER_DIR}",
             "--join=http://%s:%d" % cluster.leader().http, "--listen=%s:%d" % self.WORKER,
             "--token", token, "--secrets-dir=data/secrets"])
-        try:
-            health = until("the worker registers", self.health_if_registered)
-        finally:
-            worker.send_signal(signal.SIGQUIT)  # It removes its control groups, and stays a node.
-            until("the worker ends", lambda: worker.poll() is not None)
+        cleanup.callback(self.end, worker)
+        health = until("the worker registers", self.health_if_registered)
+        worker.send_signal(signal.SIGSTOP)
         self.sender = {"worker": health["id"], "epoch": health["epoch"],
                        "incarnation": self.read_incarnation()}
         self.query = f"?cluster={health['cluster']}"
         self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self.tls.check_hostname, self.tls.verify_mode = False, ssl.CERT_NONE
         self.tls.load_cert_chain(f"{self.WORKER_DIR}/credentials.pem")
+
+    @staticmethod
+    def end(worker):
+        worker.send_signal(signal.SIGQUIT)  # It removes its cgroups.
+        worker.send_signal(signal.SIGCONT)
+        until("the worker ends", lambda: worker.poll() is not None)
 
     def health_if_registered(self):
         health = call(self.WORKER, "GET", "/health").body
