@@ -14,6 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -25,7 +26,10 @@ pub(super) const MARK: &str = "SEAWORTHY_MARK";
 const TICK_MS: u64 = 10;
 /// Maximum reads of the environment of a process that is executing a new program.
 const EXEC_LOOKS: u32 = 300;
-/// The pause between these reads grows by this much. Together they last nine seconds.
+/// Maximum reads of an environment that exists but reads as empty. Each new program can spoil one
+/// read, but a process can also make its environment unreadable for good.
+const EMPTY_LOOKS: u32 = 8;
+/// The pause between `EXEC_LOOKS` reads grows by this much. Together they last nine seconds.
 const EXEC_PAUSE_STEP: Duration = Duration::from_micros(200);
 
 /// Identifies the boot of the machine: a checksum; zero without `/proc`.
@@ -50,6 +54,8 @@ pub(super) struct Stat {
     cpu_ticks: u64,
     /// Whether it has memory but no environment yet: it is executing a new program.
     is_executing: bool,
+    /// Whether its environment has any variable.
+    has_environment: bool,
 }
 
 impl Stat {
@@ -75,6 +81,8 @@ impl Stat {
         // The second field, the name, may contain anything and ends at the last bracket.
         let (_, after) = stat.rsplit_once(") ")?;
         let words: Vec<&str> = after.split(' ').collect();
+        let (memory, code_start) = (words.get(20), words.get(23));
+        let (environment_start, environment_end) = (words.get(47), words.get(48));
         Some(Stat {
             state: words.first()?.chars().next()?,
             threads: words.get(17)?.parse().ok()?,
@@ -86,7 +94,10 @@ impl Stat {
                 .iter()
                 .flat_map(|word| word.parse::<u64>())
                 .sum(),
-            is_executing: words.get(20) != Some(&"0") && words.get(48) == Some(&"0"),
+            // Linux sets the start of the code only after the environment is complete.
+            is_executing: memory != Some(&"0")
+                && [code_start, environment_end].contains(&Some(&"0")),
+            has_environment: environment_start != environment_end,
         })
     }
 
@@ -282,20 +293,25 @@ pub(super) fn marked_processes() -> io::Result<Vec<MarkedPid>> {
 /// process has the marker of the leader of its group. Without another leader this reads again, and
 /// returns an error if the state lasts.
 pub(super) fn mark_of(pid: u32) -> io::Result<Option<String>> {
+    let mut empty_looks = 0;
     for look in 1..=EXEC_LOOKS {
-        let mut environ = Vec::new();
-        let read = File::open(format!("/proc/{pid}/environ"));
-        match read.and_then(|mut file| file.read_to_end(&mut environ)) {
-            Ok(_) => {}
+        let environ = match environment_of(pid) {
+            Ok(environ) => environ,
             Err(error) if is_gone(&error) => return Ok(None),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(None),
             Err(error) => return Err(error),
-        }
+        };
         if !environ.is_empty() {
             return Ok(mark_in(&environ));
         }
-        let Some(Stat { group, .. }) = Stat::of(pid)?.filter(|stat| stat.is_executing) else {
-            return Ok(None);
+        let group = match Stat::of(pid)? {
+            Some(stat) if stat.is_executing => stat.group,
+            // The new program has started since the read.
+            Some(stat) if stat.has_environment && empty_looks < EMPTY_LOOKS => {
+                empty_looks += 1;
+                continue;
+            }
+            _ => return Ok(None),
         };
         // The group is 0 if its leader is outside this namespace.
         let leads = |leader: Stat| leader.group == group && !leader.is_dead();
@@ -307,6 +323,18 @@ pub(super) fn mark_of(pid: u32) -> io::Result<Option<String>> {
     Err(io::Error::other(format!(
         "cannot read the marker of process {pid}: it has been starting for too long"
     )))
+}
+
+/// The whole environment of a process, or nothing if it executes a new program meanwhile.
+fn environment_of(pid: u32) -> io::Result<Vec<u8>> {
+    let mut file = File::open(format!("/proc/{pid}/environ"))?;
+    let mut environ = Vec::new();
+    file.read_to_end(&mut environ)?;
+    // The file ends early once the memory of the old program is freed, and is then empty.
+    if !environ.is_empty() && file.read_at(&mut [0], 0)? == 0 {
+        environ.clear();
+    }
+    Ok(environ)
 }
 
 /// The marker in an environment.

@@ -30,8 +30,9 @@ async fn a_started_process_is_immediately_found_by_its_marker() {
 #[tokio::test]
 async fn the_first_process_with_a_marker_is_the_started_one() {
     let processes = OsProcesses::new(Duration::ZERO, false);
-    let mark = format!("{}-first#1", std::process::id());
-    for _ in 0..50 {
+    for round in 0..50 {
+        // The killed children of the last round may still be alive.
+        let mark = format!("{}-first-{round}#1", std::process::id());
         let command = marked(&["sh", "-c", "sleep 100 & sleep 100 & wait"], &mark);
         let process = processes.start(command).await.unwrap();
         let found = loop {
