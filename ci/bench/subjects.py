@@ -95,10 +95,9 @@ SUBJECTS = {
     "consumers": Subject("500 idle consumers, beside none", "No consumers", "consumers", [
         Row("CPU µs per produce", "CPU time of a produce, µs", "≤ 1.1"),
     ]),
-    "services": Subject("Services", "", "fleet --only start,submit", [
+    "services": Subject("Services", "", "services", [
         Row("One task runs, s", "one task runs (median)"),
         Row("60 tasks run, s", "60 tasks run on 3 workers"),
-        Row("Services created/s, one task each, 8 clients", "8 clients: services created, 1 task each"),
     ]),
     "machines": Subject("Fifty machines", "", "machines", [
         Row(label.format(machines))

@@ -171,9 +171,9 @@ def compare():
     show(["Measurement", OURS, *peers, *(f"/ {peer}" for peer in peers)], rows)
 
 
-def result(what, ours, unit, swarm=None, note="", **more):
+def result(what, ours, unit, note=""):
     """Records one result. Smaller is better, unless the unit is a rate."""
-    results.append({"what": what, "ours": ours, "unit": unit, "swarm": swarm, "note": note, **more})
+    results.append({"what": what, "ours": ours, "unit": unit, "note": note})
     export(system=OURS, what=what, value=ours)
     print(f"{NAME}: {what}: {ours:,.3f} {unit} {note}", file=sys.stderr)
 
@@ -181,14 +181,6 @@ def result(what, ours, unit, swarm=None, note="", **more):
 def table():
     rows = []
     for row in results:
-        ratio = ""
-        if row["swarm"] and row["ours"]:
-            ratio = row["ours"] / row["swarm"] if row["unit"] == "/s" else row["swarm"] / row["ours"]
-            ratio = f"{ratio:.1f}"
-        swarm = f"{row['swarm']:,}" if row["swarm"] else ""
         digits = 3 if row["unit"] == "s" else 1
-        rows.append([row["what"], f"{row['ours']:,.{digits}f}", row["unit"], swarm, ratio, row["note"]])
-    if any(row["swarm"] for row in results):
-        show(["what", "ours", "unit", "Swarm", "times better", ""], rows)
-    else:
-        show(["what", "result", "unit", ""], [row[:3] + row[5:] for row in rows])
+        rows.append([row["what"], f"{row['ours']:,.{digits}f}", row["unit"], row["note"]])
+    show(["what", "result", "unit", ""], rows)

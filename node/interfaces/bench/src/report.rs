@@ -53,18 +53,6 @@ impl Tally {
         self.record(waited);
     }
 
-    /// Adds the counts of `other`.
-    pub fn add(&mut self, other: &Tally) {
-        let same = "all histograms have the same bounds";
-        self.latencies.add(&other.latencies).expect(same);
-        self.finished += other.finished;
-        self.errors += other.errors;
-        self.unserved += other.unserved;
-        for (kind, count) in &other.errors_by_kind {
-            *self.errors_by_kind.entry(kind.clone()).or_default() += count;
-        }
-    }
-
     /// The latency at `quantile` (0 to 1), milliseconds.
     pub fn millis(&self, quantile: f64) -> f64 {
         millis(self.latencies.value_at_quantile(quantile))
@@ -150,6 +138,6 @@ fn millis(micros: u64) -> f64 {
 }
 
 /// Rounds to three decimals; the rest is noise.
-pub fn rounded(number: f64) -> f64 {
+fn rounded(number: f64) -> f64 {
     (number * 1000.0).round() / 1000.0
 }
