@@ -5,14 +5,12 @@
 //! code without comments and strings; [`rust`], rules for one Rust file; [`text`], rules for any
 //! file; [`prose`], the length of lines in comments and Markdown; [`docs`], links and the glossary;
 //! [`names`], banned identifiers; [`manifest`], the workspace's dependencies; [`areas`], those
-//! within `node`; [`deps`], licences and advisories; [`messages`], the types that a release stores
-//! and sends; [`tree`], the files of the repository.
+//! within `node`; [`messages`], the types that a release stores and sends; [`tree`], the files of
+//! the repository.
 //!
-//! `tests/tidy.rs` and `tests/deps.rs` apply the rules to this repository. Nothing here uses the
-//! network.
+//! `tests/tidy.rs` applies the rules to this repository.
 
 pub mod areas;
-pub mod deps;
 pub mod docs;
 pub mod manifest;
 pub mod messages;
