@@ -19,11 +19,25 @@ pub const STANDALONE: &[(&str, &str)] = &[
     ),
 ];
 
+/// The crate that unifies the features of third-party crates. It has no code, so it uses none of its
+/// dependencies, and no code uses it.
+const TEST_DEPS: &str = "test-deps";
+const TEST_DEPS_MANIFEST: &str = "ci/support/deps/Cargo.toml";
+
+/// Members whose tests exist only in the simulation build, which has other features.
+const SIMULATION_ONLY: [&str; 5] = [
+    "sim/Cargo.toml",
+    "sim/check/Cargo.toml",
+    "sim/disk/Cargo.toml",
+    "sim/tools/Cargo.toml",
+    "src-bin/storm/Cargo.toml",
+];
+
 /// Finds workspace dependencies that no member uses.
 pub fn unused(tree: &Tree) -> Vec<Finding> {
     let listed = dependencies(tree, "Cargo.toml", true);
     let mut used = BTreeSet::new();
-    for path in tree.keys().filter(|path| path.ends_with("/Cargo.toml")) {
+    for path in with_code(tree) {
         used.extend(
             dependencies(tree, path, false)
                 .into_iter()
@@ -39,7 +53,7 @@ pub fn unused(tree: &Tree) -> Vec<Finding> {
 /// Finds dependencies that a member's code does not name. A comment above a dependency gives
 /// another reason for it, such as a feature.
 pub fn unused_by_members(tree: &Tree) -> Vec<Finding> {
-    let manifests = tree.keys().filter(|path| path.ends_with("/Cargo.toml"));
+    let manifests = with_code(tree);
     let folders: Vec<&str> = manifests.map(|path| &path[..path.len() - 10]).collect();
     let mut found = Vec::new();
     for &folder in &folders {
@@ -56,7 +70,7 @@ pub fn unused_by_members(tree: &Tree) -> Vec<Finding> {
         for (name, _) in dependencies(tree, &manifest, false) {
             let word = name.replace('-', "_");
             let is_used = code.iter().any(|code| names_crate(code, &word));
-            if !is_used && !has_comment(&tree[&manifest], &name) {
+            if !is_used && name != TEST_DEPS && !has_comment(&tree[&manifest], &name) {
                 let what =
                     format!("no code uses `{name}`; remove it, or say above it why it is needed");
                 found.push(Finding::new(&manifest, 0, what));
@@ -64,6 +78,26 @@ pub fn unused_by_members(tree: &Tree) -> Vec<Finding> {
         }
     }
     found
+}
+
+/// Finds members whose tests would compile third-party crates again, with other features.
+pub fn without_test_deps(tree: &Tree) -> Vec<Finding> {
+    let has_test_deps = |path: &str| {
+        let listed = read(tree, path).remove("dev-dependencies");
+        listed.is_some_and(|listed| listed.get(TEST_DEPS).is_some())
+    };
+    let what = "add `test-deps.workspace = true` to `[dev-dependencies]`";
+
+    with_code(tree)
+        .filter(|path| !SIMULATION_ONLY.contains(path) && !has_test_deps(path))
+        .map(|path| Finding::new(path, 0, what))
+        .collect()
+}
+
+/// The manifests of all members except [`TEST_DEPS`].
+fn with_code(tree: &Tree) -> impl Iterator<Item = &str> {
+    let paths = tree.keys().map(String::as_str);
+    paths.filter(|path| path.ends_with("/Cargo.toml") && *path != TEST_DEPS_MANIFEST)
 }
 
 /// Whether there is a comment directly above the dependency.
@@ -257,6 +291,15 @@ mod tests {
         }
         let explained = "[dependencies]\n# Only for its features.\na.workspace = true\n";
         assert_eq!(check(explained, ""), 0);
+    }
+
+    #[test]
+    fn member_without_test_deps_is_found() {
+        let with = "[dev-dependencies]\ntest-deps.workspace = true\n";
+        assert_eq!(without_test_deps(&tree(with)).len(), 0);
+
+        let linked = "[dependencies]\ntest-deps.workspace = true\n";
+        assert_eq!(without_test_deps(&tree(linked)).len(), 1);
     }
 
     #[test]

@@ -146,6 +146,11 @@ fn members_use_their_dependencies() {
 }
 
 #[test]
+fn tests_of_every_member_share_their_features() {
+    assert_none(&manifest::without_test_deps(&tree::read()));
+}
+
+#[test]
 fn members_take_versions_and_lints_from_the_workspace() {
     let tree = tree::read();
     assert_none(&manifest::private_versions(&tree));
