@@ -3,8 +3,9 @@
 //! The simulator is the same workspace compiled with `--cfg madsim`. So that no variable has to be
 //! set by hand, an ordinary `storm` and the test `sim/tests/seeds.rs` call [`exec`], which lets
 //! cargo build the simulated `storm` and runs it. Its target directory is `target/sim` and its
-//! profile `sim`, so neither build invalidates the other. A third build, in `target/edges`, counts
-//! the edges that the code of the node executes ([`exec_counting`]).
+//! profile `sim`, so neither build invalidates the other. With `STORM_PROFILE=dev` it is not
+//! optimized. A third build, in `target/edges`, counts the edges that the code of the node executes
+//! ([`exec_counting`]).
 //!
 //! Invariants: uses only std, so that it costs the ordinary build nothing; keeps the user's own
 //! flags (`RUSTFLAGS`); removes variables that an outer cargo has set for this process, because
@@ -40,7 +41,7 @@ const CFG: [&str; 2] = ["--cfg", "madsim"];
 const SEPARATOR: &str = "\u{1f}";
 
 /// What cargo builds for the simulator.
-const SIMULATOR: [&str; 6] = ["-p", "storm", "--bin", "storm", "--profile", "sim"];
+const SIMULATOR: [&str; 4] = ["-p", "storm", "--bin", "storm"];
 
 /// Variables of cargo that users set themselves; all others come from an outer cargo.
 const KEPT_VARIABLES: [&str; 8] = [
@@ -61,7 +62,13 @@ where
     I: IntoIterator,
     I::Item: Into<OsString>,
 {
-    simulator("sim").exec(args, &[])
+    match Profile::parse(variable("STORM_PROFILE").as_deref()) {
+        Ok(profile) => simulator("sim", profile).exec(args, &[]),
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::FAILURE
+        }
+    }
 }
 
 /// The same with a `storm` that counts edges, and with `variables` in its environment.
@@ -109,6 +116,43 @@ fn root() -> PathBuf {
         .nth(2)
         .expect("this crate is in sim/launch")
         .to_owned()
+}
+
+/// The cargo profile of the simulator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Profile {
+    /// Builds quickly: for tests, and for replaying one seed between edits.
+    Dev,
+    /// Runs quickly: for sweeps and rehearsals.
+    Sim,
+}
+
+impl Profile {
+    /// Reads the value of `STORM_PROFILE`.
+    fn parse(value: Option<&str>) -> Result<Self, String> {
+        match value {
+            Some("dev") => Ok(Self::Dev),
+            None | Some("" | "sim") => Ok(Self::Sim),
+            Some(other) => Err(format!(
+                "STORM_PROFILE is `{other}`, but must be `sim` (optimized) or `dev` (quick to build)"
+            )),
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Dev => "dev",
+            Self::Sim => "sim",
+        }
+    }
+
+    /// Where cargo puts this profile's binaries, below the target directory.
+    fn directory(self) -> &'static str {
+        match self {
+            Self::Dev => "debug",
+            Self::Sim => "sim",
+        }
+    }
 }
 
 /// A program, and the cargo command that builds it.
@@ -161,20 +205,21 @@ impl Build {
 }
 
 /// The simulator, in `target/{target}`.
-fn simulator(target: &str) -> Build {
+fn simulator(target: &str, profile: Profile) -> Build {
     let target = root().join("target").join(target);
     let mut cargo = cargo_build(&target);
-    cargo.args(SIMULATOR).env_remove("RUSTFLAGS").env(
+    cargo.args(SIMULATOR).args(["--profile", profile.name()]);
+    cargo.env_remove("RUSTFLAGS").env(
         "CARGO_ENCODED_RUSTFLAGS",
         flags(variable("CARGO_ENCODED_RUSTFLAGS"), variable("RUSTFLAGS")),
     );
-    let program = target.join("sim").join("storm");
+    let program = target.join(profile.directory()).join("storm");
     Build { cargo, program }
 }
 
 /// The simulator that counts edges. It needs line tables to say where an edge is.
 fn counting() -> Build {
-    let mut build = simulator("edges");
+    let mut build = simulator("edges", Profile::Sim);
     build.cargo.env("RUSTC_WORKSPACE_WRAPPER", count_edges());
     build
         .cargo
@@ -265,9 +310,20 @@ mod tests {
 
     #[test]
     fn simulator_has_its_own_folder() {
-        let build = simulator("sim");
+        let build = simulator("sim", Profile::Sim);
         assert!(args(&build).ends_with("target/sim -p storm --bin storm --profile sim"));
         assert!(build.program.ends_with("target/sim/sim/storm"));
+    }
+
+    #[test]
+    fn simulator_is_optimized_unless_the_user_chooses_dev() {
+        assert_eq!(Profile::parse(None), Ok(Profile::Sim));
+        assert_eq!(Profile::parse(Some("dev")), Ok(Profile::Dev));
+        assert!(Profile::parse(Some("debug")).is_err_and(|error| error.contains("`dev`")));
+
+        let build = simulator("sim", Profile::Dev);
+        assert!(args(&build).ends_with("--profile dev"));
+        assert!(build.program.ends_with("target/sim/debug/storm"));
     }
 
     #[test]

@@ -34,6 +34,8 @@ const CPU_TIMEOUT: Duration = Duration::from_secs(120);
 const VIRTUAL_PER_S: f64 = 100.0;
 /// The same with Kafka clients, which are never idle.
 const VIRTUAL_PER_S_WITH_STREAMS: f64 = 3.0;
+/// How many times more CPU time a run may take in this build than in the optimized one.
+const SLOWDOWN: u32 = if cfg!(unoptimized) { 20 } else { 1 };
 /// The limit in real time, as a multiple of the limit of CPU time. It ends runs that wait
 /// forever, which need no CPU time.
 const REAL_PER_CPU: u32 = 5;
@@ -82,7 +84,8 @@ impl Job {
         } else {
             VIRTUAL_PER_S
         };
-        CPU_TIMEOUT + Duration::from_secs_f64(self.scenario.cluster.duration_s.high / speed)
+        let for_length = Duration::from_secs_f64(self.scenario.cluster.duration_s.high / speed);
+        (CPU_TIMEOUT + for_length) * SLOWDOWN
     }
 
     /// Limit in real time.
