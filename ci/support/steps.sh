@@ -1,22 +1,22 @@
-# What `ci/test` and `.ci/run` share. All steps run, even after a failure.
+# What `ci/test` and `.ci/run` share. All steps run, even after a failure, and none is ever left out.
 # shellcheck shell=bash
 
 # Test programs catch Ctrl-C themselves, and then the next step would start.
 trap 'exit 130' INT
 
-# The steps that the caller has named; none means all.
+# The steps of the calling script, and those that its user has named. Without names, all are run.
+mapfile -t known < <(awk '$1 == "step" { print $2 }' "$0")
 wanted=("$@")
-known=$(awk '$1 == "step" { printf "%s ", $2 }' "$0")
+[[ ${#wanted[@]} -gt 0 ]] || wanted=("${known[@]}")
 for name in "${wanted[@]}"; do
-    [[ " $known" == *" $name "* ]] || { echo "unknown step '$name'; the steps are: $known"; exit 2; }
+    if [[ " ${known[*]} " != *" $name "* ]]; then
+        echo "unknown step '$name'; the steps are: ${known[*]}" >&2
+        exit 2
+    fi
 done
-# No step starts that could end after this many seconds; the caller may set it.
-end_by_s=
-# The longest that a step waits for downloads and timeouts, in addition to its CPU time.
-waiting_max_s=240
-passed=0
+
+passed=()
 failed=()
-left_out=()
 table=()
 # The output of each step.
 logs=$(mktemp -d)
@@ -25,19 +25,29 @@ trap 'rm -rf "$logs"' EXIT
 export SKIPPED_TESTS=${SKIPPED_TESTS:-$logs/skipped-tests}
 touch "$SKIPPED_TESTS"
 
-# Cargo chooses the features of a dependency for all packages of a command together. Other packages
-# can mean other features, and then the node is built again. So this selection is always the same.
+# Cargo chooses the features of a crate for all packages of a command together. Other packages can
+# mean other features, and then the node is built again. So this selection is always the same.
 # There are no doctests, and rustdoc would need minutes to find that out.
 packages=(--locked --workspace --exclude ci --exclude sim --tests)
 
-# The simulation build has its own cfg, profile and target directory, so that the two builds do not
-# invalidate each other.
+# The simulator's profile: `dev` builds quickly, and `sim` runs quickly.
+export STORM_PROFILE=${STORM_PROFILE:-dev}
+
+# sim COMMAND ARGUMENT...: runs cargo for the simulator.
+# The simulator has its own cfg and target directory, so that it does not invalidate the node's build.
 sim() {
     local command=$1
     shift
     RUSTFLAGS="${RUSTFLAGS:+$RUSTFLAGS }--cfg madsim" \
-        cargo "$command" --locked --profile sim --target-dir target/sim "$@"
+        cargo "$command" --locked --profile "$STORM_PROFILE" --target-dir target/sim "$@"
 }
+
+storm() { sim run --quiet -p storm -- "$@"; }
+
+# Prints the path of the simulator's binary. Cargo's directory for `dev` has another name.
+storm_binary() { echo "$PWD/target/sim/${STORM_PROFILE/dev/debug}/storm"; }
+
+is_wanted() { [[ " ${wanted[*]} " == *" $1 "* ]]; }
 
 # logged NAME COMMAND...: keeps a copy of the output, unless a terminal shows it with progress bars.
 logged() {
@@ -49,12 +59,8 @@ logged() {
 step() {
     local name=$1 budget_s=$2 code=0 times real_s user_s system_s note=
     shift 2
-    [[ ${#wanted[@]} -eq 0 || " ${wanted[*]} " == *" $name "* ]] || return 0
-    # Two slow cores need as long as one fast core.
-    if [[ -n $end_by_s ]] && ((SECONDS + budget_s + waiting_max_s > end_by_s)); then
-        left_out+=("$name")
-        return 0
-    fi
+    is_wanted "$name" || return 0
+
     echo "${GITHUB_ACTIONS:+::group::}== $name: $*"
     times=$(mktemp)
     # A subshell, so that a function stops at its first failing command: `f || ...` would disable
@@ -66,7 +72,13 @@ step() {
     read -r real_s user_s system_s < <(tail -n 1 "$times")
     rm "$times"
     [[ -z ${GITHUB_ACTIONS:-} ]] || echo "::endgroup::"
-    if [[ $code -eq 0 ]]; then passed=$((passed + 1)); else failed+=("$name") note=FAILED; fi
+
+    if [[ $code -eq 0 ]]; then
+        passed+=("$name")
+    else
+        failed+=("$name")
+        note=FAILED
+    fi
     [[ $budget_s == - || $((user_s + system_s)) -le $budget_s ]] || note+=" over its budget"
     table+=("$(printf '%-12s %7d %7d %7s  %s' "$name" "$real_s" $((user_s + system_s)) "$budget_s" "$note")")
     echo "-- $name: exit code $code after $real_s s"
@@ -74,6 +86,14 @@ step() {
 
 # Prints the times. The last line counts steps and skipped tests; the exit code matches it.
 finish() {
+    # A step has passed only if it has run.
+    for name in "${wanted[@]}"; do
+        if [[ " ${passed[*]} ${failed[*]} " != *" $name "* ]]; then
+            failed+=("$name")
+            table+=("$(printf '%-36s  FAILED: did not run' "$name")")
+        fi
+    done
+
     # Viewers of long logs show only their end.
     for name in "${failed[@]}"; do
         [[ ! -s $logs/$name ]] || { echo "== the last lines of $name"; tail -n 40 "$logs/$name" | cut -c -300; }
@@ -81,8 +101,9 @@ finish() {
     sort -u "$SKIPPED_TESTS" | cut -c -200
     printf '\n%-12s %7s %7s %7s\n' step 'real s' 'core s' budget
     printf '%s\n' "${table[@]}"
-    [[ ${#left_out[@]} -eq 0 ]] ||
-        echo "left out to end within $((end_by_s / 60)) minutes: ${left_out[*]}"
-    echo "$passed passed, ${#failed[@]} failed, $(cut -d ' ' -f 2 "$SKIPPED_TESTS" | sort -u | wc -l) tests skipped"
+
+    local skipped
+    skipped=$(cut -d ' ' -f 2 "$SKIPPED_TESTS" | sort -u | wc -l)
+    echo "${#passed[@]} passed, ${#failed[@]} failed, $skipped tests skipped"
     [[ ${#failed[@]} -eq 0 ]]
 }
