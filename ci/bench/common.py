@@ -164,7 +164,7 @@ def main(description, *functions, report=table):
     if not set(wanted) <= set(parts):
         die(f"--only takes {', '.join(parts)}", 2)
     if not os.access(PROGRAM, os.X_OK):
-        die(f"no program at {PROGRAM}: run `cargo build --profile dist`, or set SEAWORTHY to its path", 2)
+        die(f"no program at {PROGRAM}: run `cargo dist`, or set SEAWORTHY to its path", 2)
     os.makedirs(os.path.join(ROOT, "target"), exist_ok=True)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the cluster is stopped, too
     machine(argparse.Namespace(dir=os.path.join(ROOT, "target")))

@@ -33,7 +33,8 @@ def require(tools, modules=None, profile="release"):
     if lacking := missing(tools, modules):
         die(f"needs {', '.join(lacking)}", 3)
     if not os.access(binary(profile), os.X_OK):
-        die(f"no binary at {binary()}: run `cargo build --profile {profile}`, or set SEAWORTHY", 2)
+        build = f"cargo build --profile {profile} --features profiling"
+        die(f"no binary at {binary(profile)}: run `{build}`, or set SEAWORTHY", 2)
 
 
 def enter():

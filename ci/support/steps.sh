@@ -28,7 +28,7 @@ touch "$SKIPPED_TESTS"
 # Cargo chooses the features of a crate for all packages of a command together. Other packages can
 # mean other features, and then the node is built again. So this selection is always the same.
 # There are no doctests, and rustdoc would need minutes to find that out.
-packages=(--locked --workspace --exclude ci --exclude sim --tests)
+packages=(--locked --workspace --exclude ci --exclude sim --tests --features seaworthy/profiling)
 
 # The simulator's profile: `dev` builds quickly, and `sim` runs quickly.
 export STORM_PROFILE=${STORM_PROFILE:-dev}

@@ -49,6 +49,17 @@ fn get(address: SocketAddr, target: &str) -> String {
 }
 
 #[test]
+#[cfg(not(feature = "profiling"))]
+fn a_manager_without_a_profiler_says_how_to_get_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let (server, _) = manager(dir.path(), "65536");
+
+    let refused = get(server.http, "/debug/pprof/heap");
+    assert!(refused.contains("--features profiling"), "{refused}");
+}
+
+#[test]
+#[cfg(feature = "profiling")]
 fn a_manager_has_profiles_of_its_processor_and_its_heap() {
     let dir = tempfile::tempdir().unwrap();
     let (server, _) = manager(dir.path(), "65536");
@@ -71,8 +82,10 @@ fn a_manager_has_profiles_of_its_processor_and_its_heap() {
 fn the_audit_log_has_changes_of_members_through_etcd() {
     let dir = tempfile::tempdir().unwrap();
     let (server, etcd) = manager(dir.path(), "0");
-    let refused = get(server.http, "/debug/pprof/heap");
-    assert!(refused.contains("start it with PPROF_ALLOC"), "{refused}");
+    if cfg!(feature = "profiling") {
+        let refused = get(server.http, "/debug/pprof/heap");
+        assert!(refused.contains("start it with PPROF_ALLOC"), "{refused}");
+    }
     until(WAIT_TIMEOUT, "the mode warn", || {
         let mut command = Command::new(PROGRAM);
         command

@@ -9,6 +9,9 @@ use ci::tree;
 use std::collections::BTreeSet;
 use std::process::Command;
 
+/// What `ci/test` builds.
+const ALL_TESTS: [&str; 2] = ["--workspace", "--features=seaworthy/profiling"];
+
 /// The third-party crates that `cargo tree` lists with `arguments`, each with its features.
 fn third_party(arguments: &[&str]) -> BTreeSet<String> {
     let mut cargo = Command::new(env!("CARGO"));
@@ -30,7 +33,7 @@ fn third_party(arguments: &[&str]) -> BTreeSet<String> {
 #[test]
 fn test_deps_has_every_third_party_crate_with_all_its_features() {
     let unified = third_party(&["--package=test-deps"]);
-    let needed = third_party(&["--workspace"]);
+    let needed = third_party(&ALL_TESTS);
 
     let missing = Vec::from_iter(needed.difference(&unified));
     assert!(
@@ -42,7 +45,7 @@ fn test_deps_has_every_third_party_crate_with_all_its_features() {
 #[test]
 fn the_tests_reuse_the_third_party_crates_of_the_binary() {
     let binary = third_party(&["--edges=normal,build"]);
-    let tests = third_party(&["--workspace"]);
+    let tests = third_party(&ALL_TESTS);
 
     let rebuilt = Vec::from_iter(binary.difference(&tests));
     assert!(

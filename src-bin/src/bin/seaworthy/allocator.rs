@@ -1,5 +1,7 @@
 //! Managers and proxies allocate with mimalloc, which is faster. Other processes keep the system's
 //! allocator, which is smaller: a machine has one for each container and each replicated volume.
+//!
+//! Without the feature `profiling`, all processes use the system's allocator.
 
 use pprof_alloc::{ALLOCATOR_ENV, PprofAlloc};
 use std::os::unix::process::CommandExt;

@@ -18,7 +18,7 @@ mod builder;
 mod terminal;
 
 // The node. The macOS build is only a client.
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", feature = "profiling"))]
 mod allocator;
 #[cfg(target_os = "linux")]
 mod crashes;
@@ -42,7 +42,7 @@ mod machine;
 mod node;
 #[cfg(target_os = "linux")]
 mod os;
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", feature = "profiling"))]
 mod profiles;
 #[cfg(target_os = "linux")]
 mod restart;

@@ -2,7 +2,7 @@
 //! processes.
 
 use crate::{
-    allocator, data_mount, dev, drill, has_command, init, machine, print_error, restore_env,
+    data_mount, dev, drill, has_command, init, machine, print_error, restore_env,
     runtime, save_private, server, shim, site_drill, volume_image, volumes, wal, witness, worker,
     write,
 };
@@ -42,8 +42,9 @@ pub(crate) fn run_without_cli(args: &[String]) -> io::Result<Option<u8>> {
             runtime(args)?.block_on(init::run(args))?
         }
         _ => {
+            #[cfg(feature = "profiling")]
             if has_command(args, &["server"]) {
-                allocator::switch_to_mimalloc(args)?;
+                crate::allocator::switch_to_mimalloc(args)?;
             }
             return Ok(None);
         }

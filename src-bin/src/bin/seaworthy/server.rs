@@ -58,7 +58,10 @@ pub(crate) async fn run(mut config: Config) -> Result<Exit, Error> {
     let mut snapshot_requests = os::catch(SignalKind::user_defined1())?;
     let stop_bound = Knobs::default().stop_timeout + STOP_GRACE;
     let mut env = os::env(&config.name)?;
-    env.process.profiler = Some(crate::profiles::PROFILER);
+    #[cfg(feature = "profiling")]
+    {
+        env.process.profiler = Some(crate::profiles::PROFILER);
+    }
     let clock = env.clock.clone();
     let crashes = Crashes::read(&config.data_dir, clock.wall_ms());
     env.process.crashes_ms.clone_from(&crashes.times_ms);
