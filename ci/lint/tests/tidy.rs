@@ -27,7 +27,7 @@ fn no_text_depends_on_one_machine() {
 
 #[test]
 fn prose_ends_at_column_100() {
-    // `storm handbook` writes these pages, and an entry of the summary cannot be wrapped.
+    // The crate `handbook` writes these pages, and an entry of the summary cannot be wrapped.
     let generated =
         |path: &str| path.starts_with("docs/operate/handbook/") || path == "docs/SUMMARY.md";
     over(&tree::read(), "", |path, text| {

@@ -71,7 +71,7 @@ enum Command {
     Determinism(SweepArgs),
     /// List the node's functions that no run reached; exit code 1 if a run fails
     Coverage(CoverageArgs),
-    /// Update the operator's handbook from the scenarios, or check that it is up to date
+    /// Measure and update the operator's handbook, or check that it is up to date
     Handbook(HandbookArgs),
     /// Run one seed and write the nodes' metrics as a unit test of alert rules, for promtool
     Metrics(MetricsArgs),
@@ -91,7 +91,8 @@ struct ListArgs {
 }
 
 /// Runs the command line. Sweeps begin with `default_seed`, unless a flag sets their first seed.
-pub fn main(default_seed: u64) -> ExitCode {
+/// `sources_hash` is the [`sim_sources::hash`] of the sources of this binary.
+pub fn main(default_seed: u64, sources_hash: &str) -> ExitCode {
     disable_address_randomisation();
     restore_sigpipe();
     warm_up();
@@ -120,7 +121,7 @@ pub fn main(default_seed: u64) -> ExitCode {
         Command::New(args) => file::new(&args),
         Command::Determinism(args) => determinism(&args, default_seed),
         Command::Coverage(args) => coverage(&args, default_seed),
-        Command::Handbook(args) => handbook(&args),
+        Command::Handbook(args) => handbook(&args, sources_hash),
         Command::Metrics(args) => metrics(&args),
         Command::List(args) => list(&args),
         Command::Mutants(args) => mutants(&args),

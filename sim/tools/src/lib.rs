@@ -5,7 +5,7 @@
 //! - `sweep`: which runs, and their summary.
 //! - `explore`: a search for failures; `shrink`, `inevitability`, `save`: what follows one.
 //! - `coverage`, `planted`, `mutants`: the strength of the simulator itself.
-//! - `handbook`: the operator's handbook. `replay_page`: one run as a page.
+//! - `handbook`: measurements for the operator's handbook. `replay_page`: one run as a page.
 //! - `rehearse`: a user's own cluster in outages.
 //! - `arch`: what differs between x86-64 and aarch64.
 #![cfg(madsim)]

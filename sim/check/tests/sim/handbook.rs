@@ -1,13 +1,13 @@
-//! The pure parts of the handbook: statistics, charts and checks; equal runs give equal bytes.
+//! The pure parts of measuring the handbook: statistics and charts; equal runs give equal bytes.
 
+use handbook::{Edition, Page, files};
 use sim::run::report::{EventLine, Report};
 use sim::trace::symptom::Symptom;
 use sim::trace::timeline::{FaultInterval, FaultKind, State, StateChange, Timeline};
-use sim_tools::handbook::figures::Figures;
-use sim_tools::handbook::page::Page;
+use sim_tools::handbook::chart;
+use sim_tools::handbook::measure::measurement;
 use sim_tools::handbook::page_data::{percentile, summarise};
 use sim_tools::handbook::tracks::{Span, tracks};
-use sim_tools::handbook::{chart, files, page};
 use std::time::Duration;
 
 fn moment(at_us: u64, place: &str, state: State) -> StateChange {
@@ -99,10 +99,8 @@ fn runs(scenario: &scenarios::Scenario, count: u64) -> Vec<Report> {
 
 /// The page of `scenario` with the figures of `runs`.
 fn page_of(scenario: &scenarios::Scenario, runs: Vec<Report>) -> Page {
-    Page {
-        scenario: scenario.clone(),
-        figures: page::figures(&summarise(scenario, runs).unwrap(), "cccc"),
-    }
+    let data = summarise(scenario, runs).unwrap();
+    Page::new(scenario, measurement(&data, "cccc")).unwrap()
 }
 
 #[test]
@@ -123,15 +121,6 @@ fn percentiles_are_the_nearest_rank() {
     assert_eq!(percentile(&values, 0.0), 1.0);
     assert_eq!(percentile(&[7.0], 0.99), 7.0);
     assert_eq!(percentile(&[], 0.5), 0.0);
-}
-
-#[test]
-fn amounts_read_like_a_person_says_them() {
-    assert_eq!(page::format_amount(312.4, "ms"), "312 ms");
-    assert_eq!(page::format_amount(999.7, "ms"), "1 s");
-    assert_eq!(page::format_amount(1_310.0, "ms"), "1.31 s");
-    assert_eq!(page::format_amount(20_000.0, "ms"), "20 s");
-    assert_eq!(page::format_amount(0.0, "writes"), "0");
 }
 
 #[test]
@@ -172,7 +161,7 @@ fn equal_runs_give_equal_bytes_in_any_order() {
             run.cpu_us = 123;
         }
         let other = page_of(&scenario, shuffled);
-        assert_eq!(files::files(&[page]), files::files(&[other]));
+        assert_eq!(page, other);
     }
 }
 
@@ -239,55 +228,33 @@ fn unbalanced(text: &str) -> Option<String> {
 }
 
 #[test]
-fn check_names_the_first_different_line() {
-    assert_eq!(
-        files::first_difference("a\nb\nc\n", "a\nB\nc\n"),
-        "line 2:\n  found:    b\n  expected: B"
-    );
-    assert_eq!(
-        files::first_difference("a\n", "a\nb\n"),
-        "line 2:\n  found:    (end of file)\n  expected: b"
-    );
-    let folder = std::env::temp_dir().join(format!("handbook-check-{}", std::process::id()));
-    let scenario = scenarios::find("power-loss").unwrap();
-    let files = files::files(&[page_of(&scenario, runs(&scenario, 12))]);
-    files::write(&folder, &files).unwrap();
-    assert!(files::compare(&folder, &files).unwrap().is_empty());
-    std::fs::write(folder.join("power-loss.md"), "# Old\n").unwrap();
-    std::fs::write(folder.join("gone.md"), "").unwrap();
-    std::fs::remove_file(folder.join("about.md")).unwrap();
-    assert_eq!(files::compare(&folder, &files).unwrap().len(), 3);
-    std::fs::remove_dir_all(&folder).unwrap();
-}
+fn measurements_are_read_back_from_their_file() {
+    let scenarios = scenarios::with_handbook_page();
+    let page = |scenario| page_of(scenario, runs(scenario, 12));
+    let pages: Vec<Page> = scenarios.iter().map(page).collect();
 
-/// A page and its evidence.
-fn both(page: &Page) -> String {
-    page::write(page) + &page::write_evidence(page)
+    let dir = std::env::temp_dir().join(format!("handbook-{}", std::process::id()));
+    files::update(&dir, &pages).unwrap();
+    let loaded = files::load(&dir, &scenarios).unwrap();
+    std::fs::remove_dir_all(&dir).unwrap();
+    assert_eq!(loaded, pages);
 }
 
 #[test]
-fn figures_are_read_back_from_every_page() {
-    for scenario in scenarios::with_handbook_page() {
-        let page = page_of(&scenario, runs(&scenario, 12));
-        let read = Figures::read(&both(&page), &scenario);
-        assert_eq!(read, Ok(page.figures), "{}", scenario.name);
+fn pages_show_the_runs_and_their_commit() {
+    let scenario = scenarios::find("leader-crash").unwrap();
+    let page = page_of(&scenario, runs(&scenario, 12));
+    let files = files::render(&[page], Edition::Published);
+
+    let advice = &files["leader-crash.md"];
+    assert!(advice.contains("Recorded 2 s after the fault began"));
+
+    let evidence = &files["evidence/leader-crash.md"];
+    for text in [
+        "Seeds 1 to 12: 12 runs, all passed. 6 with 3 separate managers, profile edge; 6 with",
+        "Measured at commit `cccc`",
+        "| 2.000 s |  | **The &lt;network&gt; is cut.** |",
+    ] {
+        assert!(evidence.contains(text), "{text} is missing in {evidence}");
     }
-}
-
-#[test]
-fn new_text_or_bound_keeps_the_figures_and_a_new_expectation_needs_runs() {
-    let mut scenario = scenarios::find("leader-crash").unwrap();
-    let old = both(&page_of(&scenario, runs(&scenario, 12)));
-    scenario.what_to_do = "Have a coffee.".to_owned();
-    scenario.expect[1].max = Some(777.0);
-    let new = both(&Page {
-        figures: Figures::read(&old, &scenario).unwrap(),
-        scenario: scenario.clone(),
-    });
-    assert!(new.contains("Have a coffee.") && new.contains("at most 777 ms"));
-    assert!(new.contains("Measured at commit `cccc`"));
-    assert_eq!(new, both(&page_of(&scenario, runs(&scenario, 12))));
-    scenario.expect[1].text = "Something else.".to_owned();
-    let why = Figures::read(&old, &scenario).unwrap_err();
-    assert_eq!(why, "no figures for T-3 (Something else.)");
 }

@@ -2,20 +2,20 @@
 #![expect(clippy::disallowed_macros, reason = "a command uses the terminal")]
 
 use super::chart;
-use super::figures::Figures;
-use super::files::{self, Files};
-use super::page::{self, Page};
+use super::measure::measurement;
 use super::page_data::summarise;
 use crate::cli::{parallel_runs, scenarios_named};
 use crate::runner::{Job, run_all};
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use handbook::Page;
+use handbook::files::{self, Files};
 use scenarios::{Costs, Scenario};
 use sim::run::plan::PAGE_SEED_MAX;
 use sim::run::report::Report;
 use sim::trace::Level;
 use sim::trace::symptom::SHOWN_SEED_MAX;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Each time on the page of a short scenario comes from this many runs.
 const SHORT_RUNS: usize = 200;
@@ -37,10 +37,10 @@ pub struct HandbookArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=PAGE_SEED_MAX))]
     seeds: Option<u64>,
     /// Handbook directory
-    #[arg(long, default_value = "docs/operate/handbook")]
+    #[arg(long, default_value = files::DIR)]
     out: PathBuf,
-    /// Only list the pages whose text differs from their scenario files; exit code 1 if there are
-    /// any
+    /// Only list the pages and measurements that do not match their scenario files; exit code 1 if
+    /// there are any
     #[arg(long)]
     check: bool,
     /// Parallel runs; 0 means one per core
@@ -48,64 +48,70 @@ pub struct HandbookArgs {
     jobs: usize,
 }
 
-/// Updates or checks the handbook; false if a page is out of date.
-pub fn handbook(args: &HandbookArgs) -> Result<bool> {
+/// Updates or checks the handbook; false if a page is out of date. `sources_hash` identifies the
+/// sources of this binary.
+pub fn handbook(args: &HandbookArgs, sources_hash: &str) -> Result<bool> {
+    let scenarios = scenarios::with_handbook_page();
+    if args.check {
+        let check = files::check(&args.out, &scenarios)?;
+        println!("{check}");
+        return Ok(check.problems.is_empty());
+    }
+
     let chosen = scenarios_named(&args.scenarios)?;
     let has_pages = chosen.iter().any(|scenario| scenario.handbook);
     ensure!(has_pages, "these scenarios have no pages");
-    let (mut pages, mut charts, mut differences) = (Vec::new(), Files::new(), Vec::new());
-    for scenario in scenarios::with_handbook_page() {
-        let path = args.out.join(format!("{}.md", scenario.name));
-        let evidence = args.out.join(files::evidence_of(&scenario));
-        let read = |path| std::fs::read_to_string(path).map_err(|error| error.to_string());
-        let text = read(&path).and_then(|page| Ok(page + &read(&evidence)?));
-        let kept = text.and_then(|text| Figures::read(&text, &scenario));
+
+    // A missing commit is an error only if there is something to measure, and then before the first
+    // run. The checkout may change during the hours that follow, but this binary does not.
+    let mut commit = None;
+    let measurements = handbook::measurement::read(&args.out)?;
+    let mut pages = Vec::new();
+    let mut charts = Files::new();
+    for scenario in &scenarios {
         let is_chosen = chosen.iter().any(|other| other.name == scenario.name);
         let is_wanted = is_chosen && (args.measure || !args.scenarios.is_empty());
-        let figures = match kept {
-            Ok(figures) if !is_wanted => figures,
-            Err(why) if args.check => {
-                differences.push(format!("{}: {why}", path.display()));
-                continue;
-            }
+        let has_file = args.out.join(format!("{}.md", scenario.name)).exists();
+        match Page::stored(scenario, &measurements) {
+            Ok(page) if !is_wanted => pages.push(page),
             // A preview in an empty folder has only the chosen pages.
-            Err(_) if !is_chosen && !path.exists() => continue,
-            _ => measure(args, &scenario, &mut charts)?,
-        };
-        pages.push(Page { scenario, figures });
+            Err(_) if !is_chosen && !has_file => {}
+            _ => {
+                let commit = match &commit {
+                    Some(commit) => commit,
+                    None => commit.insert(find_commit(sources_hash)?),
+                };
+                pages.push(measure(args, scenario, commit, &mut charts)?);
+            }
+        }
     }
-    let mut files = files::files(&pages);
-    if !args.check {
-        files.append(&mut charts);
-        let changed = files::write(&args.out, &files)?;
-        println!("{changed} files in {} have changed", args.out.display());
-        return Ok(true);
-    }
-    if differences.is_empty() {
-        differences = files::compare(&args.out, &files)?;
-    }
-    for difference in &differences {
-        println!("{difference}");
-    }
-    match differences.len() {
-        0 => println!("{} pages match their scenarios", pages.len()),
-        count => println!("{count} files are out of date: run `storm handbook`"),
-    }
-    Ok(differences.is_empty())
+
+    let changed = files::update(&args.out, &pages)? + files::write(&args.out, &charts)?;
+    println!("{changed} files in {} have changed", args.out.display());
+    Ok(true)
+}
+
+fn find_commit(sources_hash: &str) -> Result<String> {
+    sim_sources::commit(Path::new("."), sources_hash).context("cannot measure without a commit")
 }
 
 /// Runs a scenario for its page, and adds its chart to `charts`. An error if a run failed.
-fn measure(args: &HandbookArgs, scenario: &Scenario, charts: &mut Files) -> Result<Figures> {
+fn measure(
+    args: &HandbookArgs,
+    scenario: &Scenario,
+    commit: &str,
+    charts: &mut Files,
+) -> Result<Page> {
     let runs = run_for_page(args, scenario);
     println!("measured {} in {} runs", scenario.name, runs.len());
     let data = match summarise(scenario, runs) {
         Ok(data) => data,
         Err(problems) => bail!("no page was written:\n{}", problems.join("\n")),
     };
+
     let chart = chart::draw(data.shown_run());
     charts.extend(chart.map(|chart| (format!("{}.svg", scenario.name), chart)));
-    let commit = sim_launch::commit().unwrap_or_else(|| "unknown".to_owned());
-    Ok(page::figures(&data, &commit))
+    Page::new(scenario, measurement(&data, commit))
 }
 
 fn run_for_page(args: &HandbookArgs, scenario: &Scenario) -> Vec<Report> {
