@@ -14,10 +14,11 @@ use std::process::Command;
 use std::{fmt, fs, io};
 
 /// The files and directories that can affect the result of a run, relative to the workspace.
-pub const PATHS: [&str; 9] = [
+pub const PATHS: [&str; 10] = [
     ".cargo",
     "Cargo.lock",
     "Cargo.toml",
+    "docs/operate/handbook/alerts.md", // The web UI includes it.
     "node",
     "rust-toolchain.toml",
     "scenarios",
