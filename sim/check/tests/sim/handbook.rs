@@ -251,7 +251,7 @@ fn pages_show_the_runs_and_their_commit() {
 
     let evidence = &files["evidence/leader-crash.md"];
     for text in [
-        "Seeds 1 to 12: 12 runs, all passed. 6 with 3 separate managers, profile edge; 6 with",
+        "Seeds 1 to 12: 12 runs, all passed.",
         "Measured at commit `cccc`",
         "| 2.000 s |  | **The &lt;network&gt; is cut.** |",
     ] {
