@@ -80,22 +80,6 @@ where
     counting().exec(args, variables)
 }
 
-/// The commit that is checked out, with a `+` if files have changed; none if git cannot tell.
-pub fn commit() -> Option<String> {
-    let git = |args: &[&str]| {
-        let mut command = Command::new("git");
-        let output = command.args(args).current_dir(root()).output().ok()?;
-        let text = String::from_utf8(output.stdout).ok()?;
-        output.status.success().then(|| text.trim().to_owned())
-    };
-    let hash = git(&["rev-parse", "--short=12", "HEAD"])?;
-    let changed = git(&["status", "--porcelain", "--untracked-files=no"])?;
-    Some(format!(
-        "{hash}{}",
-        if changed.is_empty() { "" } else { "+" }
-    ))
-}
-
 /// Whether the sources of this program are on this machine. A package has none.
 pub fn has_sources() -> bool {
     root().join("Cargo.toml").is_file()
