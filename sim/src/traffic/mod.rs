@@ -75,6 +75,8 @@ struct State {
     proxy_ended: Option<Duration>,
     /// When a proxy last finished sending its clients away.
     closing_ended: Option<Duration>,
+    /// When a proxy last stopped trusting a CA, at the end of a rotation.
+    ca_dropped: Option<Duration>,
     /// When the floating IP has moved.
     address_moves: Vec<Duration>,
     /// When a worker last started.
@@ -129,6 +131,12 @@ impl Traffic {
             && state
                 .breaks_from
                 .is_none_or(|from| self.recorder.now() < from)
+    }
+
+    /// Whether a proxy has dropped a CA since `time`. It must then close the tunnels that this CA
+    /// has authenticated, even busy ones, because its key may be compromised.
+    fn has_dropped_ca(&self, time: Duration) -> bool {
+        self.state().ca_dropped >= Some(time)
     }
 
     /// Whether a proxy has been sending its clients away at any time since `opened`.

@@ -1,8 +1,8 @@
 //! The connection pool of a generated client or task, and the rule that connections last.
 //!
 //! Faults can keep a request from any task. But once a connection leads to a process, only the end
-//! of that process, of a proxy or of the network between them may break it. A restart of a worker
-//! or of managers must not, and neither must a new table.
+//! of that process, of a proxy, of the network between them or of a CA may break it. A restart of a
+//! worker or of managers must not, and neither must a new table or a new certificate.
 
 use super::exchange::{Link, Order, Response, Shape};
 use super::http::Connection;
@@ -125,12 +125,15 @@ impl Pooled {
         // A proxy that sends its clients away finishes their requests. But its last frame or header
         // can cross an HTTP/2 stream or an upgrade.
         let may_cross = order.to.ingress == Ingress::Http2 || order.shape == Shape::Upgrade;
+        // Only a connection that already leads to a process is tied to a tunnel of earlier requests.
+        let tunnel_needed_from = if known.is_some() { opened } else { began };
         let must_succeed = || {
             matches!(
                 order.shape,
                 Shape::Plain | Shape::HalfClose | Shape::Upgrade
             ) && !traffic.has_moved(&self.address.0, opened)
                 && !(may_cross && traffic.was_closing(opened))
+                && !traffic.has_dropped_ca(tunnel_needed_from)
                 && process().is_some_and(|process| traffic.is_intact(process, opened))
         };
         let wait_max = async {
@@ -146,7 +149,7 @@ impl Pooled {
         };
         let describe = || {
             format!(
-                "request {id} to {} from {began:.3?}: {result:?}; {order:?}",
+                "request {id} to {} from {began:.3?} (connected at {opened:.3?}): {result:?}; {order:?}",
                 self.address.0
             )
         };

@@ -3,18 +3,21 @@
 //! This takes the place of the crate `bridge`, and passes tables on by the same rules. Not
 //! simulated: the control socket, and the handover of listeners to a new proxy.
 
-use super::Traffic;
 use super::bugs::TrafficBug;
 use super::floating_ip::Kernel;
 use super::forwarding::Flows;
+use super::{Traffic, lock};
 use crate::env::net::Network;
+use crate::trace::Level;
 use api_types::traffic::WorkerTraffic;
+use identity::{Credentials, Fingerprint};
 use madsim::runtime::NodeHandle;
 use proxy::tunnel::Auth;
 use proxy::{Limits, Proxy, Table, WorkerState};
 use rt::Env;
 use rt::net::BoxFuture;
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 use worker::ProxyHandle;
 use worker::floating_ip::Addresses;
@@ -33,6 +36,8 @@ pub(super) struct ProxyProcess {
     traffic: Traffic,
     network: Network,
     flows: Flows,
+    /// The CAs whose certificates its tunnels accept.
+    trusted_cas: Arc<Mutex<BTreeSet<Fingerprint>>>,
 }
 
 impl ProxyProcess {
@@ -65,6 +70,7 @@ impl ProxyProcess {
             traffic,
             network,
             flows,
+            trusted_cas: Arc::default(),
         }
     }
 
@@ -98,6 +104,27 @@ impl ProxyProcess {
         let before = self.tables.send_replace(Arc::clone(&table));
         self.flows.follow(&before, &table);
     }
+
+    /// Installs credentials, and records whether they end the trust in a CA.
+    fn install(&self, auth: Auth) {
+        if let Some(pem) = &auth.credentials {
+            let credentials = Credentials::from_pem(pem.as_bytes());
+            let credentials = credentials.expect("the worker has valid credentials");
+            let roots = credentials.trust().roots();
+            let cas = BTreeSet::from_iter(roots.map(|root| root.fingerprint()));
+
+            let mut trusted_cas = lock(&self.trusted_cas);
+            if !trusted_cas.is_subset(&cas) {
+                let recorder = &self.traffic.recorder;
+                recorder.log(&self.host, Level::Story, "its proxy drops a retired CA");
+                self.traffic.state().ca_dropped = Some(recorder.now());
+            }
+            *trusted_cas = cas;
+        }
+
+        let installed = self.proxy.tunnels().install(auth);
+        installed.expect("the worker has valid credentials");
+    }
 }
 
 impl ProxyHandle for ProxyProcess {
@@ -114,12 +141,11 @@ impl ProxyHandle for ProxyProcess {
     }
 
     fn follow_auth(&self, mut auth: watch::Receiver<Auth>) {
-        let tunnels = self.proxy.tunnels().clone();
+        let this = self.clone();
         auth.mark_changed();
         drop(madsim::task::spawn(async move {
             while auth.changed().await.is_ok() {
-                let installed = tunnels.install(auth.borrow_and_update().clone());
-                installed.expect("the worker has valid credentials");
+                this.install(auth.borrow_and_update().clone());
             }
         }));
     }
