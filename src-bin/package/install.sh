@@ -9,7 +9,7 @@
 #
 # On Debian and its relatives it installs the package, elsewhere the same files. It changes no file
 # in /etc/seaworthy that exists, and starts nothing that did not run. A first installation also
-# gets the tools that a worker needs from the distribution, if they are missing.
+# gets the tools and CA certificates that a node needs from the distribution, if they are missing.
 set -eu
 
 die() {
@@ -85,7 +85,7 @@ need() {
     for package in $3; do
         if install_package "$package"; then return 0; fi
     done
-    echo "install.sh: warning: cannot install ${3%% *}; a worker needs it for $1" >&2
+    echo "install.sh: warning: cannot install ${3%% *}; a node needs it for $1" >&2
 }
 
 [ $# -ge 1 ] || die "usage: install.sh SOURCE [SHA256]; SOURCE is a directory or a URL"
@@ -129,6 +129,7 @@ esac
 if $is_upgrade; then
     echo "Upgraded to $(seaworthy version). Running nodes were restarted."
 else
+    need HTTPS "update-ca-certificates update-ca-trust" ca-certificates
     need containers "crun runc" "crun runc"
     need "container networks" ip "iproute2 iproute"
     need "container networks" nft nftables
