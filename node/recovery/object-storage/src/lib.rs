@@ -11,7 +11,7 @@ pub use remote::open_remote;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig, WriteMultipart};
@@ -104,6 +104,7 @@ fn open_s3(
         .with_bucket_name(bucket)
         .with_retry(retry);
     let mut is_loopback = false;
+    let mut has_tls = true;
     for (name, value) in variables {
         let known = name.starts_with("AWS_").then(|| name.to_ascii_lowercase());
         let Some(Ok(key)) = known.map(|name| name.parse()) else {
@@ -116,21 +117,39 @@ fn open_s3(
                  or set AWS_ALLOW_HTTP=true on a network that you trust"
             ));
         }
+        has_tls &= !is_plain;
         is_loopback |= is_plain && is_on_loopback(value);
         builder = builder.with_config(key, value);
     }
     if is_loopback {
-        let key = object_store::aws::AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp);
+        let key = AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp);
         builder = builder.with_config(key, "true");
     }
-    let store = builder
-        .build()
-        .map_err(|error| format!("cannot use {S3}{place}: {error}"))?;
+    let store =
+        build_s3(builder, has_tls).map_err(|why| format!("cannot use {S3}{place}: {why}"))?;
     Ok(Opened {
         store: Arc::new(store),
         prefix: prefix.trim_matches('/').to_owned(),
         dir: None,
     })
+}
+
+/// The HTTP client insists on CA certificates, even for an endpoint without TLS, and its error does
+/// not mention them.
+fn build_s3(builder: AmazonS3Builder, has_tls: bool) -> Result<AmazonS3, String> {
+    let has_ca_certificates = || reqwest::Client::builder().build().is_ok();
+    match builder.clone().build() {
+        Ok(store) => Ok(store),
+        Err(error) if has_ca_certificates() => Err(error.to_string()),
+        Err(_) if has_tls => {
+            Err("this machine has no CA certificates: install ca-certificates".to_owned())
+        }
+        Err(_) => {
+            let key = AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates);
+            let store = builder.with_config(key, "true").build();
+            store.map_err(|error| error.to_string())
+        }
+    }
 }
 
 fn is_on_loopback(url: &str) -> bool {
