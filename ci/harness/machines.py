@@ -48,7 +48,8 @@ class Machine:
         for path in self.home.parent.glob("m*/data"):
             if path != self.data and path.is_mount():
                 script += f" umount {path};"
-        script += f" setsid env {self.command} {arguments} --data-dir {self.data} & wait"
+        own, dashes, for_worker = arguments.partition(" -- ")
+        script += f" setsid env {self.command} {own} --data-dir {self.data}{dashes}{for_worker} & wait"
         namespaces = "setpriv --pdeathsig=KILL unshare --uts --pid --mount-proc --kill-child".split()
         with open(self.home / "log", "w") as log:
             self.process = subprocess.Popen([*self.host.wrapper, *namespaces, "bash", "-c", script],
@@ -115,16 +116,18 @@ class Machine:
     def json(self, arguments):
         return json.loads(run("bash", "-c", f"{self.command} {arguments} --output json"))
 
-    def inside(self, line):
-        """Runs a shell command in the machine's namespaces. It must succeed."""
+    def inside(self, line, prints="", seconds=0):
+        """Runs a shell command in the machine's namespaces. The other arguments are those of `cli`."""
         (init,) = children(self.process.pid)
-        return expect("", f"nsenter --target {init} --net --mount --pid --uts bash -c {shlex.quote(line)}")
+        enter = f"nsenter --target {init} --net --mount --pid --uts"
+        return expect(prints, f"{enter} bash -c {shlex.quote(line)}", seconds)
 
 
 class Cluster:
     """Machines with consecutive numbers. As a context manager, it creates the cluster and removes it."""
 
-    def __init__(self, size=3, first=1, disk_bytes=None):
+    def __init__(self, size=3, first=1, disk_bytes=None, flags=""):
+        self.flags = flags  # for `init` and `join`
         self.machines = [Machine(number, disk_bytes) for number in range(first, first + size)]
 
     def __enter__(self):
@@ -148,9 +151,9 @@ class Cluster:
     def create(self):
         """Runs `init` on the first machine, and the `join` that it prints on the others."""
         first, *others = self.machines
-        join = re.search(r"seaworthy (join .*)", first.boot("init"))[1]
+        join = re.search(r"seaworthy (join .*)", first.boot(f"init {self.flags}"))[1]
         for machine in others:
-            machine.boot(join)
+            machine.boot(f"{join} {self.flags}")
 
     def running(self):
         return [machine for machine in self if machine.is_running()]
