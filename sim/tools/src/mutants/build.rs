@@ -1,5 +1,5 @@
-//! Builds a copy of the workspace with all mutants: the unit tests of the mutated crates, and a
-//! `storm`.
+//! Builds a copy of the workspace with all mutants or all past bugs: the unit tests of the mutated
+//! crates, and a `storm`.
 
 use super::past_bugs::{self, PastBug};
 use super::plant::{self, Mutant};
@@ -78,16 +78,40 @@ pub(super) fn cargo(dir: &Path) -> Command {
     cargo
 }
 
-/// Builds the unit tests of a copy with `bugs`, and with those of the drawn mutants that compile.
-pub(super) fn build(
-    root: &Path,
-    dir: &Path,
-    drawn: Vec<Mutant>,
-    bugs: &[PastBug],
-) -> Result<Built> {
+/// Writes a copy with `bugs`. Only simulated runs judge them, so it has no unit tests.
+pub(super) fn with_past_bugs(root: &Path, dir: &Path, bugs: &[PastBug]) -> Result<Built> {
+    let mut planted = files(root)?;
+    insert_switch(&mut planted, 1)?;
+    for (number, bug) in past_bugs::numbered(bugs) {
+        for edit in &bug.edits {
+            change(&mut planted, &edit.file, |text| {
+                Some(edit.apply(&text, number))
+            })?;
+        }
+    }
+
+    let copy = dir.join("tree");
+    write(&copy, &planted)?;
+    copy_build_results(root, dir, &["sim/sim"])?;
+
+    let sources = hash(&planted);
+    let results = dir.join(format!("{sources:016x}"));
+    std::fs::create_dir_all(&results)?;
+    Ok(Built {
+        mutants: BTreeMap::new(),
+        tests: TestPrograms::new(),
+        dir: dir.to_owned(),
+        copy,
+        sources,
+        results,
+    })
+}
+
+/// Builds the unit tests of a copy with those of the drawn mutants that compile.
+pub(super) fn with_mutants(root: &Path, dir: &Path, drawn: Vec<Mutant>) -> Result<Built> {
     let copy = dir.join("tree");
     let files = files(root)?;
-    copy_build_results(root, dir)?;
+    copy_build_results(root, dir, &["debug", "sim/sim"])?;
     let len = drawn.len() as u32 + 1;
     let rejected = Results::<()>::open(&dir.join("rejected.jsonl"))?;
     let mut mutants: BTreeMap<u32, Mutant> = (1..).zip(drawn).collect();
@@ -96,13 +120,6 @@ pub(super) fn build(
         let mut planted = files.clone();
         for number in insert_mutants(&mut planted, &mutants, len)? {
             mutants.remove(&number);
-        }
-        for (number, bug) in past_bugs::numbered(bugs) {
-            for edit in &bug.edits {
-                change(&mut planted, &edit.file, |text| {
-                    Some(edit.apply(&text, number))
-                })?;
-            }
         }
         write(&copy, &planted)?;
         match tests(&copy, dir)? {
@@ -178,13 +195,7 @@ fn insert_mutants(
             Some(planted.text)
         })?;
     }
-    files.insert(
-        "node/foundation/base/src/mutant.rs".to_owned(),
-        plant::switch_module(len).into_bytes(),
-    );
-    change(files, "node/foundation/base/src/lib.rs", |text| {
-        Some(text + "\npub mod mutant;\n")
-    })?;
+    insert_switch(files, len)?;
     // The only mutated crate that does not depend on the switch's.
     change(files, "node/streams/stream/Cargo.toml", |text| {
         Some(text + "\n[dependencies.base]\nworkspace = true\n")
@@ -195,6 +206,17 @@ fn insert_mutants(
         Some(format!("{}{reached}{}", &text[..place], &text[place..]))
     })?;
     Ok(left_out)
+}
+
+/// Adds the module `base::mutant`. `len` is greater than the numbers of all mutants.
+fn insert_switch(files: &mut Files, len: u32) -> Result<()> {
+    files.insert(
+        "node/foundation/base/src/mutant.rs".to_owned(),
+        plant::switch_module(len).into_bytes(),
+    );
+    change(files, "node/foundation/base/src/lib.rs", |text| {
+        Some(text + "\npub mod mutant;\n")
+    })
 }
 
 /// Edits the text of a file.
@@ -223,9 +245,10 @@ fn write(copy: &Path, files: &Files) -> Result<()> {
     Ok(())
 }
 
-/// Copies the repository's build results once, so that dependencies are not compiled again.
-fn copy_build_results(root: &Path, dir: &Path) -> Result<()> {
-    for name in ["debug", "sim/sim"] {
+/// Copies these folders of the repository's `target` once, so that dependencies are not compiled
+/// again.
+fn copy_build_results(root: &Path, dir: &Path, names: &[&str]) -> Result<()> {
+    for name in names {
         let (from, to) = (
             root.join("target").join(name),
             dir.join("target").join(name),

@@ -6,7 +6,7 @@
 //! unit tests that reach its function, and with simulated runs of scenarios that do ([`tester`]). A
 //! mutant that survives is equivalent, or shows that a check, a scenario or a test is missing.
 //!
-//! The copy also has bugs that have been fixed, behind the same switch ([`past_bugs`]).
+//! The copy can instead have bugs that have been fixed, behind the same switch ([`past_bugs`]).
 //!
 //! Mutated code may do anything: kill other processes, write or delete any file. So everything runs
 //! in a sandbox ([`sandbox`]): the repository and the whole file system are read-only except for
@@ -71,7 +71,7 @@ pub(crate) struct MutantsArgs {
     #[arg(long, default_value_t = 60, requires = "past_bugs")]
     runs: u64,
     /// Reintroduce the bugs in sim/past-bugs.toml instead of mutants, and list the runs that detect
-    /// them
+    /// them; exit code 1 if one is missed
     #[arg(long)]
     past_bugs: bool,
     /// Also write the table into docs/internals/mutants.md
@@ -87,7 +87,7 @@ pub(crate) struct MutantsArgs {
 }
 
 /// Draws and tests mutants, and prints the table for docs/internals/mutants.md. Survivors are
-/// not a failure of the command.
+/// not a failure of the command, but a missed past bug is.
 pub(crate) fn mutants(args: &MutantsArgs) -> Result<bool> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../..")
@@ -126,16 +126,19 @@ pub(crate) fn mutants(args: &MutantsArgs) -> Result<bool> {
 
 /// Builds the copy and tests it; returns the table.
 fn test(args: &MutantsArgs, root: &Path, dir: &Path) -> Result<String> {
+    let jobs = crate::cli::parallel_runs(args.jobs);
+    if args.past_bugs {
+        let bugs = past_bugs::read(root)?;
+        let built = build::with_past_bugs(root, dir, &bugs)?;
+        return past_bugs::test_all(&bugs, &runs::Simulator::build(&built, jobs)?, args.runs);
+    }
+
     let all = list(root)?;
     let possible = all.len();
     println!("{possible} possible mutants");
     let drawn = draw(all, args.count * INSERTED_PER_WANTED, args.seed);
-    let bugs = past_bugs::read(root)?;
-    let built = build::build(root, dir, drawn, &bugs)?;
-    let jobs = crate::cli::parallel_runs(args.jobs);
-    if args.past_bugs {
-        return past_bugs::test_all(&bugs, &runs::Simulator::build(&built, jobs)?, args.runs);
-    }
+    let built = build::with_mutants(root, dir, drawn)?;
+
     let wanted = first_of_each_part(&built.mutants, args.count.div_ceil(PARTS.len()));
     println!("{} mutants to test", wanted.len());
     let results = tester::test_all(&built, &wanted, args.seconds, jobs)?;

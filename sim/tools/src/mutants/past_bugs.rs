@@ -30,6 +30,9 @@ pub struct PastBug {
     pub edits: Vec<Edit>,
     /// Why it has no edits.
     pub untried: Option<String>,
+    /// Whether runs are known to miss it, so that a miss is not a regression.
+    #[serde(default)]
+    known_miss: bool,
 }
 
 /// Replaces a text that its file has once.
@@ -42,7 +45,7 @@ pub struct Edit {
 }
 
 impl Edit {
-    /// `text` with this edit of the bug `number`, also in the copies of a function with mutants.
+    /// `text` with this edit of the bug `number`.
     pub(super) fn apply(&self, text: &str, number: u32) -> String {
         let switch = format!("::base::mutant::is({number})");
         text.replace(&self.old, &self.new.replace(SWITCH, &switch))
@@ -76,11 +79,13 @@ pub(super) fn numbered(bugs: &[PastBug]) -> impl Iterator<Item = (u32, &PastBug)
     (FIRST_NUMBER..).zip(bugs)
 }
 
-/// Makes up to `runs` runs with each bug, and returns the table.
+/// Makes up to `runs` runs with each bug, and returns the table. Fails if they miss a bug that is
+/// not a known miss.
 pub(super) fn test_all(bugs: &[PastBug], simulator: &Simulator, runs: u64) -> Result<String> {
     // The number of runs, and the failure of the last one.
     let known = Results::<(u64, Option<String>)>::open(&simulator.folder.join("past-bugs.jsonl"))?;
     let mut table = "| Finding | Fault | Runs | Shown by |\n| --- | --- | --- | --- |\n".to_owned();
+    let mut missed: Vec<&str> = Vec::new();
     for (number, bug) in numbered(bugs) {
         let PastBug { finding, fault, .. } = bug;
         if let Some(why) = &bug.untried {
@@ -96,9 +101,14 @@ pub(super) fn test_all(bugs: &[PastBug], simulator: &Simulator, runs: u64) -> Re
             }
         };
         known.set(&key, (made, failure.clone()))?;
+        if failure.is_none() && !bug.known_miss {
+            missed.push(finding.as_str());
+        }
         let shown = failure.unwrap_or_else(|| "**no run**".to_owned());
         println!("{number} {finding}: {shown} ({made} runs)");
         table += &format!("| {finding} | {fault} | {made} | {shown} |\n");
     }
+
+    ensure!(missed.is_empty(), "no run detects {}", missed.join(", "));
     Ok(table)
 }
