@@ -8,8 +8,8 @@ python() {
     local dir=$installed/$1
     shift
     if [ ! -e "$dir/ready" ]; then
-        python3 -m venv "$dir"
-        "$dir/bin/pip" --quiet install "$@"
+        # Callers use a command substitution, in which errexit is off.
+        python3 -m venv "$dir" && "$dir/bin/pip" --quiet install "$@" || return
         touch "$dir/ready"
     fi
     echo "$dir/bin/python"
