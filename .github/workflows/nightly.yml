@@ -28,10 +28,40 @@ jobs:
       - id: list
         run: echo "checks=$(ci/nightly --list | jq -Rnc '[inputs]')" >> "$GITHUB_OUTPUT"
 
-  check:
-    needs: list
+  # In the container of the checks: the binaries need its glibc, and `past-bugs` its paths.
+  build:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120 # `soak` runs for an hour after a release build.
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { binary: seaworthy, profile: release, rustflags: "" }
+          - { binary: storm, profile: sim, rustflags: --cfg madsim }
+    container: rust:1-bookworm
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install
+      - run: cargo build --locked --profile ${{ matrix.profile }} -p ${{ matrix.binary }}
+        env:
+          RUSTFLAGS: ${{ matrix.rustflags }}
+      - uses: actions/upload-artifact@v7
+        with:
+          name: binary-${{ matrix.binary }}
+          path: target/${{ matrix.profile }}/${{ matrix.binary }}
+          if-no-files-found: error
+          overwrite: true
+          retention-days: 7
+
+  check:
+    needs: [list, build]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300 # `e2e` starts over a hundred clusters, one after the other.
+    env:
+      SEAWORTHY: target/prebuilt/seaworthy
+      STORM: target/prebuilt/storm
     strategy:
       fail-fast: false
       matrix:
@@ -53,7 +83,44 @@ jobs:
       # The checkout belongs to the user of the runner.
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup toolchain install
+      - uses: actions/download-artifact@v8
+        with:
+          pattern: binary-*
+          path: target/prebuilt
+          merge-multiple: true
+      - run: chmod +x "$SEAWORTHY" "$STORM"
       - run: ci/nightly ${{ matrix.check }}
+      - name: The pass is recorded
+        run: "! git diff --quiet ci/passes.tsv && cp ci/passes.tsv ${{ matrix.check }}.tsv"
+      - uses: actions/upload-artifact@v7
+        with:
+          name: pass-${{ matrix.check }}
+          path: ${{ matrix.check }}.tsv
+          overwrite: true
+          retention-days: 7
+
+  # Also after failed checks. To commit the passes, download the artifact `passes`, and give its
+  # file to `ci/nightly --merge`.
+  passes:
+    needs: [build, check]
+    if: ${{ !cancelled() && needs.build.result == 'success' }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v8
+        with:
+          pattern: pass-*
+          path: target/passes
+          merge-multiple: true
+      - run: ci/nightly --merge target/passes/*.tsv && ci/nightly --stale
+      - uses: actions/upload-artifact@v7
+        with:
+          name: passes
+          path: ci/passes.tsv
+          overwrite: true
 
   # The tests on aarch64. The simulator needs a real machine: qemu-user has no seccomp filters.
   arm:
@@ -88,23 +155,6 @@ jobs:
             grep "dev container" output
           done
 
-  build:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@v6
-        with:
-          persist-credentials: false
-      - run: rustup toolchain install
-      - run: cargo run --locked -p storm -- list
-      - uses: actions/upload-artifact@v7
-        with:
-          name: storm
-          path: target/sim/sim/storm
-          if-no-files-found: error
-          overwrite: true
-          retention-days: 7
-
   # A shard takes about three CPU hours.
   sweep:
     needs: build
@@ -117,7 +167,7 @@ jobs:
     steps:
       - uses: actions/download-artifact@v8
         with:
-          name: storm
+          name: binary-storm
       - run: chmod +x storm
       - run: >-
           ./storm run --seeds "$SEEDS" --first-seed "$FIRST_SEED"
@@ -138,7 +188,7 @@ jobs:
     steps:
       - uses: actions/download-artifact@v8
         with:
-          name: storm
+          name: binary-storm
       - run: chmod +x storm
       - run: ./storm explore --minutes 120
       - if: ${{ failure() || cancelled() }}
@@ -158,6 +208,7 @@ jobs:
     steps:
       - uses: actions/download-artifact@v8
         with:
+          pattern: "{binary-storm,shard-*}"
           merge-multiple: true
       - run: chmod +x storm
       - run: ./storm merge --seeds "$SEEDS" shard-*.json

@@ -40,8 +40,7 @@ jobs:
           version=${GITHUB_REF_NAME#v}
           grep -Fx "version = \"$version\"" Cargo.toml
           cargo run --locked -p ci --example messages | diff "ci/releases/$version/messages.txt" -
-      - run: ci/nightly package-test
-      - run: SEAWORTHY=target/packaging/${{ matrix.arch }}/seaworthy ci/nightly image-test
+      - run: ci/nightly packages
       - uses: actions/upload-artifact@v7
         with:
           name: package-${{ matrix.arch }}

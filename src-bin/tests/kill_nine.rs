@@ -5,7 +5,7 @@
 //! acknowledged write must exist at the end, with the acknowledged revision. One more key is
 //! written by all writers; its version must not be lower than the highest acknowledged one. The
 //! leader is killed in every second round, a follower in the others, and all three nodes at once in
-//! the last. `KILL_ROUNDS` sets the number of rounds. `ci/real/kill-nine` runs more of them.
+//! the last. `ci/nightly faults` kills managers many more times.
 //!
 //! This test cannot prove that data is synced: a killed process leaves the kernel's cache intact.
 //! The simulated disk tests that.
@@ -20,7 +20,6 @@ use std::sync::atomic::AtomicBool;
 use std::thread;
 use std::time::Duration;
 
-/// Default number of rounds.
 const ROUNDS: usize = 3;
 /// How long writers run on a complete cluster, and then on one without a node.
 const CALM: Duration = Duration::from_millis(1_000);
@@ -39,7 +38,6 @@ fn round(number: usize, servers: &mut [Server]) {
 
 #[test]
 fn no_acknowledged_write_is_lost_to_sigkill() {
-    let rounds = std::env::var("KILL_ROUNDS").map_or(ROUNDS, |text| text.parse().unwrap());
     let dir = tempfile::tempdir().unwrap();
     let mut servers = three_with_profile(dir.path(), "lan");
     servers.iter_mut().for_each(Server::start);
@@ -52,8 +50,8 @@ fn no_acknowledged_write_is_lost_to_sigkill() {
             scope.spawn(move || write(writer, PAUSE, nodes, record, done));
         }
         let _stop = Stop(&done);
-        (0..rounds).for_each(|number| round(number, &mut servers));
-        wait_for_writes(&record, rounds * 20);
+        (0..ROUNDS).for_each(|number| round(number, &mut servers));
+        wait_for_writes(&record, ROUNDS * 20);
         servers.iter_mut().for_each(Server::kill);
         servers.iter_mut().for_each(Server::start);
         whole(&servers);
@@ -64,7 +62,7 @@ fn no_acknowledged_write_is_lost_to_sigkill() {
     verify(&servers, &record);
     let (acknowledged, unknown, gap) = (record.acknowledged.len(), record.unknown, record.gap);
     println!(
-        "kill-nine: {rounds} single kills and one of all three; {acknowledged} writes acknowledged, 0 lost, \
+        "kill-nine: {ROUNDS} single kills and one of all three; {acknowledged} writes acknowledged, 0 lost, \
          {unknown} without an answer; longest time without an acknowledged write {} ms",
         gap.as_millis()
     );
