@@ -1,14 +1,25 @@
-"""A cluster of version 0.1 keeps its machines, stacks and API keys. `ci/real/upgrade` sets UPGRADE_FROM."""
+"""Upgrades from the previous release. `ci/real/upgrade` sets UPGRADE_FROM to its binary."""
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from harness import ROOT, binary, expect, registry, run, shell
+from harness import ROOT, Failure, binary, expect, registry, run, until
+from harness.laptop import Writer
+from harness.machines import Cluster
+
+SHOP = """
+name: shop
+services:
+  web: {image: idle, deploy: {replicas: 3}}
+  db: {image: idle, volumes: ["data:/data"]}
+volumes: {data: {}}
+"""
 
 
 def test_a_recorded_machine_registers_and_backups_continue(workdir, monkeypatch, request):
@@ -19,7 +30,7 @@ def test_a_recorded_machine_registers_and_backups_continue(workdir, monkeypatch,
     def cli(arguments, prints="", seconds=0):
         expect(prints, f"{binary()} {arguments}", seconds)
 
-    run("tar", "-xzf", ROOT / "ci/releases/0.1.0/data.tar.gz")
+    run("tar", "-xzf", ROOT / "ci/releases/0.2.0-from-0.1/data.tar.gz")
     http, peer, kafka = (f"127.0.0.1:{port}" for port in range(24500, 24503))
     authority, key = (Path(name).read_text().strip() for name in ("authority", "api-key"))
     with open("node.toml", "a") as config:
@@ -35,8 +46,7 @@ def test_a_recorded_machine_registers_and_backups_continue(workdir, monkeypatch,
     for name, value in ("ENDPOINTS", http), ("AUTHORITY", authority), ("API_KEY", key):
         monkeypatch.setenv(f"SEAWORTHY_{name}", value)
     cli("service logs db", "found treasure", 120)
-    cli("backup create --storage backups --keep 28", seconds=30)  # As the timer of 0.1 does.
-    expect("cluster upgrade", f"! {binary()} node promote w1")
+    cli("backup create --storage backups --keep 28", seconds=30)
     cli("cluster upgrade", seconds=30)
     cli("node promote w1", "w1 is a manager", 30)
     cli(f"backup schedule set --storage {workdir}/backups --keep 2")
@@ -45,38 +55,82 @@ def test_a_recorded_machine_registers_and_backups_continue(workdir, monkeypatch,
     cli("cluster verify")
 
 
-@pytest.mark.skipif("UPGRADE_FROM" not in os.environ, reason="needs the binary of version 0.1")
-def test_prefix_permissions_become_those_of_one_stack(new_cluster, monkeypatch):
-    registry.push("library/idle:latest", registry.Layer(), Cmd=["sleep", "999"], StopSignal="SIGKILL")
+def copy_binary(program, machine):
+    """As a package does: running processes keep the old file."""
+    os.rename(shutil.copy(program, machine.home / "next"), machine.home / "seaworthy")
+
+
+def install(program, machine):
+    """Restarts the machine's manager and worker with `program`."""
+    machine.cli(f"cluster restart --check {machine.name}", seconds=60)
+    copy_binary(program, machine)
+    for subcommand in "server", "worker":
+        before = machine.pids(subcommand)
+        machine.kill(subcommand, signal.SIGTERM)
+        until(f"`{subcommand}` restarts on {machine.name}", lambda: machine.pids(subcommand) not in ([], before))
+
+
+def lead(cluster, machine):
+    until(f"{machine.name} leads", lambda: cluster.leader() is machine
+          or not cluster.cli(f"cluster transfer {machine.name}"), ignore=[Failure])
+
+
+@pytest.mark.skipif("UPGRADE_FROM" not in os.environ, reason="needs the binary of the previous release")
+def test_a_rolling_upgrade_loses_no_write_and_restarts_no_task(workdir, request):
     old, new = os.environ["UPGRADE_FROM"], binary()
-    monkeypatch.setenv("SEAWORTHY", old)
-    cluster = new_cluster()
-    grants = [*(f"operate:{kind}/shop-" for kind in ("service", "volume", "secret")), "secret-values:shop-"]
-    # Version 0.1 has no `api-key`.
-    key = cluster.json("key create ci " + " ".join(f"--grant {grant}" for grant in grants))["key"]
-    as_shop = f"SEAWORTHY_ENDPOINTS=http://{cluster['m1'].address}:8001 SEAWORTHY_API_KEY={key}"
-
-    def apply(program, stack, config):
-        db = {"image": "idle", "volumes": ["data:/data"], "configs": ["c"]}
-        file = {"name": stack, "services": {"db": db}, "volumes": {"data": {}}, "configs": {"c": {"content": config}}}
-        Path("compose.yaml").write_text(json.dumps(file))
-        expect("", f"{as_shop} {program} apply --wait")
-
-    apply(old, "shop", "1")
-    apply(old, "shop-test", "1")
-    cluster.cli("service exec shop-db -- touch /data/kept")
+    registry.push("library/idle:latest", registry.Layer(), Cmd=["sleep", "9999"], StopSignal="SIGKILL")
+    cluster = Cluster()
     for machine in cluster:
-        machine.power_off()
-        machine.command = machine.command.replace(old, new)
-        machine.boot()
-        machine.cli("cluster health", seconds=60)
-        machine.cli(f"topic create after-{machine.name}")
-    apply(new, "shop", "2")
-    cluster.cli("cluster upgrade", seconds=30)
-    cluster.cli("stack inspect shop", "shop-apply.c.2")
-    apply(new, "shop", "3")
-    cluster.cli("service exec shop-db -- ls /data", "kept")
-    for line in "service inspect shop-test-db", "volume inspect shop-test-data", "secret inspect shop-test-apply.c.1":
-        code, output = shell(f"{as_shop} {new} {line}")
-        assert code and "stack/shop-test" in output, output
-    cluster.cli("cluster verify")
+        copy_binary(old, machine)
+        machine.command = f"HOME={machine.home} {machine.home}/seaworthy"
+
+    with cluster:
+        m1, m2, m3 = cluster
+        # The last machine's context has all managers.
+        shutil.copytree(m3.home / ".config", ".config")
+        cluster.apply(SHOP)
+        cluster.cli("service exec shop-db -- touch /data/kept")
+        cluster.cli("topic create orders --partitions 3")
+        level = cluster.json("cluster info")["feature_level"]
+
+        writers = [Writer("kv put load/{0} {0}", "kv range load/", old),
+                   Writer("topic produce orders {0} --key {0}", "topic consume orders", old)]
+        for writer in writers:
+            request.addfinalizer(writer.stopping.set)
+
+        def tasks():
+            listed = cluster.json("service ps --all")["tasks"]
+            processes = [machine.inside("pgrep --full '^sleep 9999'") for machine in cluster]
+            return sorted(task["id"] for task in listed), processes
+
+        before = tasks()
+
+        def check():
+            for writer in writers:
+                writer.await_progress()
+            cluster.cli("cluster health", "everything is healthy", 120)
+            cluster.cli("cluster verify")
+            assert tasks() == before
+
+        # Each version leads the other one, and the first machine is rolled back once.
+        lead(cluster, m1)
+        install(new, m3)
+        check()
+        lead(cluster, m3)
+        check()
+        install(old, m3)
+        check()
+
+        install(new, m3)
+        install(new, m2)
+        check()
+        expect("manager m1 (version", f"! {m3.command} cluster upgrade")
+        install(new, m1)
+        cluster.cli("cluster upgrade", seconds=30)
+        check()
+
+        assert cluster.json("cluster info")["feature_level"] == level + 1
+        cluster.apply(SHOP)
+        assert tasks() == before
+        cluster.cli("service exec shop-db -- ls /data", "kept")
+        assert not [problem for writer in writers for problem in writer.problems()]

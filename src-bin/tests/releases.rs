@@ -5,12 +5,25 @@
 use crate::common::{PROGRAM, free_ports, logged, signal, until};
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 use tempfile::TempDir;
 
 const LONG: Duration = Duration::from_secs(240);
+
+/// The recording with feature level 1, which this version refuses.
+const LEVEL_1: &str = "0.1.0";
+
+/// The same cluster after 0.2.0 has raised its level. Its snapshots and its backup have level 1.
+const RAISED: &str = "0.2.0-from-0.1";
+
+const RESTORE: &str =
+    "backup restore --storage backups --config node.toml --recovery-key-file recovery-key";
+
+fn recordings() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../ci/releases")
+}
 
 /// A copy of the files of a release, and the nodes that run on it.
 struct Release {
@@ -22,10 +35,11 @@ struct Release {
 
 impl Release {
     fn all() -> Vec<Self> {
-        let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../ci/releases");
-        let folders = fs::read_dir(releases).unwrap();
+        let folders = fs::read_dir(recordings()).unwrap();
         let all: Vec<Self> = folders
-            .map(|folder| Self::unpack(&folder.unwrap().path()))
+            .map(|folder| folder.unwrap().path())
+            .filter(|folder| !folder.ends_with(LEVEL_1))
+            .map(|folder| Self::unpack(&folder))
             .collect();
         assert!(!all.is_empty());
         all
@@ -60,6 +74,28 @@ impl Release {
 
     fn run(&self, line: &str) {
         assert!(self.command(line).status().unwrap().success(), "{line}");
+    }
+
+    /// The command must fail, and say how to leave feature level 1.
+    fn expect_refusal(&mut self, line: &str) {
+        self.start(line, "TERM");
+        let (child, _) = self.nodes.last_mut().unwrap();
+        let status = until(LONG, "the command exits", || child.try_wait().unwrap());
+        self.nodes.pop();
+
+        let log = self.read("log");
+        assert!(!status.success(), "{line}");
+        assert!(log.contains("has feature level 1") && log.contains("use version 0.2"));
+        fs::remove_file(self.home.path().join("log")).unwrap();
+    }
+
+    /// The names and contents of all files in `folder`, as an archive without times.
+    fn contents(&self, folder: &str) -> Vec<u8> {
+        let mut tar = Command::new("tar");
+        tar.args(["--create", "--sort=name", "--mtime=@0", folder]);
+        let output = tar.current_dir(&self.home).output().unwrap();
+        assert!(output.status.success());
+        output.stdout
     }
 
     fn start(&mut self, line: &str, stop: &'static str) {
@@ -127,9 +163,40 @@ fn backup_and_archive_of_each_release_are_restored() {
     for mut release in Release::all() {
         fs::remove_dir_all(release.home.path().join("manager")).unwrap();
         release.run("backup verify --storage backups");
-        release.run(
-            "backup restore --storage backups --config node.toml --recovery-key-file recovery-key",
-        );
+        release.run(RESTORE);
         release.start_manager_and_read();
     }
+}
+
+#[test]
+fn a_store_is_rebuilt_from_a_snapshot_of_level_1_and_the_log_that_raises_it() {
+    let mut release = Release::unpack(&recordings().join(RAISED));
+    fs::remove_dir_all(release.home.path().join("manager/store")).unwrap();
+
+    release.start_manager_and_read();
+    release.expect("kv get raised", "yes");
+    release.expect("cluster info --output json", "\"feature_level\": 2");
+}
+
+#[test]
+fn a_directory_of_level_1_is_refused_and_not_changed() {
+    let mut release = Release::unpack(&recordings().join(LEVEL_1));
+    let before = release.contents("manager");
+    release.expect_refusal("server --config node.toml");
+    assert!(release.contents("manager") == before);
+
+    // Without the file that records the level, the state shows it, at every start.
+    fs::remove_file(release.home.path().join("manager/identity.json")).unwrap();
+    release.expect_refusal("server --config node.toml");
+    release.expect_refusal("server --config node.toml");
+}
+
+#[test]
+fn a_backup_of_level_1_is_refused_and_not_changed() {
+    let mut release = Release::unpack(&recordings().join(LEVEL_1));
+    fs::remove_dir_all(release.home.path().join("manager")).unwrap();
+
+    let before = release.contents("backups");
+    release.expect_refusal(RESTORE);
+    assert!(release.contents("backups") == before);
 }

@@ -2,7 +2,7 @@
 //! tasks run. No acknowledged write may be lost, no task restarted, and writes may pause for less
 //! than a second.
 //!
-//! `UPGRADE_FROM` and `UPGRADE_TO` are the two programs; `ci/real/upgrade` builds them. Without
+//! `UPGRADE_FROM` and `UPGRADE_TO` are the two programs; `ci/real/upgrade` sets them. Without
 //! them, the program under test is both: then this test shows that rolling restarts are harmless.
 
 use crate::common::writers::{

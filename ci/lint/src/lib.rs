@@ -5,13 +5,14 @@
 //! code without comments and strings; [`rust`], rules for one Rust file; [`text`], rules for any
 //! file; [`prose`], the length of lines in comments and Markdown; [`docs`], links and the glossary;
 //! [`names`], banned identifiers; [`manifest`], the workspace's dependencies; [`areas`], those
-//! within `node`; [`messages`], the types that a release stores and sends; [`tree`], the files of
-//! the repository.
+//! within `node`; [`messages`], the types that a release stores and sends; [`levels`], the feature
+//! levels of new commands and fields; [`tree`], the files of the repository.
 //!
 //! `tests/tidy.rs` applies the rules to this repository.
 
 pub mod areas;
 pub mod docs;
+pub mod levels;
 pub mod manifest;
 pub mod messages;
 pub mod names;

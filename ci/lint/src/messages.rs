@@ -68,9 +68,10 @@ fn is_required(member: &str) -> bool {
     is_field && !is_optional && !member.contains("prost(")
 }
 
-fn of_file(crate_name: &str, text: &str) -> Vec<String> {
+pub(crate) fn of_file(crate_name: &str, text: &str) -> Vec<String> {
     let text = text.split("\n#[cfg(test)]\nmod tests {").next();
-    let lines = text.unwrap_or_default().lines();
+    let text = text.unwrap_or_default();
+    let lines = text.lines();
     let lines = lines.map(|line| line.split("//").next().unwrap_or(line).trim());
     let mut lines = lines.filter(|line| !line.is_empty());
     // The type, and the variant, whose braces are open.
@@ -89,12 +90,14 @@ fn of_file(crate_name: &str, text: &str) -> Vec<String> {
         let attributes = std::mem::take(&mut attributes);
         let item = without_visibility(line).trim_end_matches([',', ';', '{', '}', ' ']);
         let (name, member) = if owners.is_empty() {
-            let is_decoded = |text: &String| DECODED.iter().any(|word| has_word(text, word));
             let declared = item.strip_prefix("struct ").or(item.strip_prefix("enum "));
-            let Some(declared) = declared.filter(|_| attributes.iter().any(is_decoded)) else {
+            let Some(declared) = declared else {
                 continue;
             };
             let end = declared.find(['(', '<', ' ']).unwrap_or(declared.len());
+            if !is_decoded(&declared[..end], &attributes, text) {
+                continue;
+            }
             (&declared[..end], format!("self{}", &declared[end..]))
         } else if line.starts_with('}') {
             owners.pop();
@@ -120,6 +123,13 @@ fn of_file(crate_name: &str, text: &str) -> Vec<String> {
     }
     found.retain(|line| !line.contains('$'));
     found
+}
+
+/// A type with a handwritten parser counts if it derives `Serialize`: its fields are its format.
+fn is_decoded(name: &str, attributes: &[String], file: &str) -> bool {
+    let has = |word: &&str| attributes.iter().any(|text| has_word(text, word));
+    DECODED.iter().any(has)
+        || has(&"Serialize") && file.contains(&format!("Deserialize<'de> for {name} {{"))
 }
 
 fn without_visibility(line: &str) -> &str {

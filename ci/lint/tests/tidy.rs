@@ -1,7 +1,7 @@
 //! Applies all rules of `ci` to all files of this repository.
 
 use ci::tree::{self, Tree};
-use ci::{areas, assert_none, docs, manifest, messages, prose, rust, text};
+use ci::{areas, assert_none, docs, levels, manifest, messages, prose, rust, text};
 
 /// Applies `rule` to all files whose path ends with `ending`, and fails on findings.
 fn over(tree: &Tree, ending: &str, rule: impl Fn(&str, &str) -> Vec<ci::Finding>) {
@@ -126,6 +126,19 @@ fn messages_of_all_releases_are_still_read() {
     over(&tree, "/messages.txt", |path, text| {
         messages::check(path, text, &current)
     });
+}
+
+#[test]
+fn new_commands_and_fields_have_a_feature_level() {
+    let tree = tree::read();
+    let released: String = tree
+        .iter()
+        .filter(|(path, _)| path.ends_with("/messages.txt"))
+        .map(|(_, text)| text.as_str())
+        .collect();
+
+    let current = messages::all(&tree);
+    assert_none(&levels::check(&current, &released, &tree[levels::LIST]));
 }
 
 #[test]

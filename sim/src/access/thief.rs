@@ -388,7 +388,7 @@ impl KnownWorker {
             machine: MachineInfo {
                 name: self.name.clone(),
                 platform: "linux/amd64".to_owned(),
-                release: Release::own(crate::cluster::levels::NEXT),
+                release: Release::own(base::feature_level::MAX),
                 ..MachineInfo::default()
             },
             worker_state: Registration {

@@ -1,15 +1,15 @@
 //! Managers of two versions in one run.
 //!
-//! In a share of all runs, each start of a manager draws whether it runs this version or the next
-//! one, which reads one more feature level. Meanwhile an operator tries to raise the level. That
-//! must fail as long as a manager runs the old version. When all run the new one, the level is
-//! raised, and from then on every command has a field that the old version cannot read.
+//! In a share of all runs, the cluster begins at the lowest feature level, and each start of a
+//! manager draws whether it runs the old version, which reads only that level, or the new one.
+//! Meanwhile an operator tries to raise the level. That must fail as long as a manager runs the old
+//! version. Workers always run the new one.
 
 use crate::cluster::Cluster;
 use crate::run::plan::{Plan, root_seed};
 use crate::trace::Level;
 use base::error::Code;
-use base::feature_level::MAX;
+use base::feature_level::{MAX, MIN};
 use manager_api::Status;
 use rand::Rng;
 use rt::Rngs;
@@ -22,13 +22,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use workloads::salt::Salted;
 
-/// The level that the next version adds.
-pub(crate) const NEXT: u32 = MAX + 1;
-
-/// Share of managers that run the next version at first.
+/// Share of managers that run the new version at first.
 const NEW_AT_FIRST: f64 = 0.5;
 
-/// Share of starts at which a manager gets the next version.
+/// Share of starts at which a manager gets the new version.
 const UPGRADED: f64 = 0.6;
 
 /// Share of starts at which a manager goes back to its old version.
@@ -39,8 +36,10 @@ const DOWNGRADED: f64 = 0.2;
 pub struct Levels(Arc<Mutex<Versions>>);
 
 struct Versions {
-    /// Draws versions; none if all managers run this version.
+    /// Draws versions. Without it, managers read levels up to `initial`, until
+    /// [`Levels::install`] changes that.
     rng: Option<Salted>,
+    initial: u32,
     /// Highest level that each manager reads.
     level_max: BTreeMap<String, u32>,
     /// Whether a manager has gone back to its old version. A leader may have missed that.
@@ -52,12 +51,19 @@ struct Versions {
 }
 
 impl Levels {
-    /// Draws versions if `plan` says so; otherwise all managers run this version.
+    /// Draws versions if `plan` says so.
     pub fn new(plan: &Plan) -> Self {
         let rngs = Rngs::from_seed(root_seed(plan.seed));
         let rng = plan.two_versions.then(|| Salted::new(&rngs, "levels"));
+        let initial = if plan.two_versions {
+            MIN
+        } else {
+            plan.knobs.feature_level_initial
+        };
+
         Levels(Arc::new(Mutex::new(Versions {
             rng,
+            initial,
             level_max: BTreeMap::new(),
             went_back: false,
             is_final: false,
@@ -76,6 +82,7 @@ impl Levels {
         let mut versions = self.lock();
         let Versions {
             rng,
+            initial,
             level_max,
             went_back,
             is_final,
@@ -83,16 +90,16 @@ impl Levels {
         } = &mut *versions;
         let before = level_max.get(name).copied();
         let Some(rng) = rng else {
-            return before.unwrap_or(MAX);
+            return before.unwrap_or(*initial);
         };
         let is_new = match before {
             _ if *is_final => true,
             None => rng.random_bool(NEW_AT_FIRST),
-            Some(NEXT) => !rng.random_bool(DOWNGRADED) || *open_raises > 0,
+            Some(MAX) => !rng.random_bool(DOWNGRADED) || *open_raises > 0,
             Some(_) => rng.random_bool(UPGRADED),
         };
-        *went_back |= before == Some(NEXT) && !is_new;
-        let drawn = if is_new { NEXT } else { MAX };
+        *went_back |= before == Some(MAX) && !is_new;
+        let drawn = if is_new { MAX } else { MIN };
         level_max.insert(name.to_owned(), drawn);
         drawn
     }
@@ -102,19 +109,15 @@ impl Levels {
         self.lock().level_max.insert(name.to_owned(), level);
     }
 
-    /// The highest level that all workers read: that of the newest version in the run. They may run
-    /// it before their managers do.
-    pub fn of_workers(&self) -> u32 {
-        match self.lock().rng {
-            Some(_) => NEXT,
-            None => MAX,
-        }
+    /// The level at which the cluster begins, also if all its founding members are new.
+    pub(crate) fn initial(&self) -> u32 {
+        self.lock().initial
     }
 
     /// The manager that runs the old version, if any of `names` does.
     fn oldest(&self, names: &[String]) -> Option<String> {
         let versions = self.lock();
-        let is_old = |name: &&String| versions.level_max.get(*name) != Some(&NEXT);
+        let is_old = |name: &&String| versions.level_max.get(*name) != Some(&MAX);
         names.iter().find(is_old).cloned()
     }
 }
@@ -139,7 +142,7 @@ pub(crate) async fn raise_repeatedly(cluster: Cluster, done: Arc<AtomicBool>) {
             continue;
         };
         let raise = RaiseLevel {
-            level: NEXT,
+            level: MAX,
             ..RaiseLevel::default()
         };
         let command = Command {
@@ -165,7 +168,7 @@ pub(crate) async fn raise_repeatedly(cluster: Cluster, done: Arc<AtomicBool>) {
     }
 }
 
-/// Gives all managers the next version, and raises the level. The plan must have two versions.
+/// Gives all managers the new version, and raises the level. The plan must have two versions.
 pub(crate) async fn upgrade(cluster: &Cluster) {
     upgrade_the_rest(cluster).await;
     raise_repeatedly(cluster.clone(), Arc::default()).await;

@@ -201,6 +201,7 @@ impl Cluster {
                 Arc::clone(&plan),
             );
             knobs.feature_level_max = levels.at_start(&place);
+            knobs.feature_level_initial = levels.initial();
             let (handle, exited) = (Arc::clone(&to_handle), Arc::clone(&to_exited));
             async move {
                 let mut env = world.env(&place, recorder.journal(&place));
@@ -253,8 +254,7 @@ impl Cluster {
     }
 
     /// Creates the machine of a worker and starts the worker on it. Its host must exist.
-    pub fn add_worker(&self, name: &str, config: WorkerConfig, mut knobs: base::knobs::Knobs) {
-        knobs.feature_level_max = self.levels.of_workers();
+    pub fn add_worker(&self, name: &str, config: WorkerConfig, knobs: base::knobs::Knobs) {
         let Some(home) = self.tasks_node.clone() else {
             return; // A plan without workers starts none.
         };

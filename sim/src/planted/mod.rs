@@ -238,7 +238,7 @@ static BUGS: [Bug; 18] = [
     Bug {
         name: "claim-feature-level",
         description: "a manager claims to read a feature level that it does not read",
-        injected_how: "peer proxy: the answer to each handshake names the next level",
+        injected_how: "peer proxy: the answer to each handshake names the newest level",
         injection: Injection::PeerProtocol(PeerProtocolBug::ClaimedLevel),
         scenarios: &["short-managers"],
         checkers: &[Checker::FeatureLevel],

@@ -357,7 +357,7 @@ impl PeerProxyConnection {
         if self.bug == PeerProtocolBug::ClaimedLevel
             && let Some(mut welcome) = open::<Welcome>(&bytes, Kind::Welcome)
         {
-            welcome.level_max = base::feature_level::MAX + 1;
+            welcome.level_max = base::feature_level::MAX;
             return close(Kind::Welcome, &welcome);
         }
         let heard = (self.bug == PeerProtocolBug::NoForwarding)

@@ -97,6 +97,9 @@ pub(crate) async fn simulate(plan: &Plan, world: SimWorld, recorder: Recorder) -
         two_versions: false,
         ..plan.clone()
     };
+    if matches!(procedure, Procedure::Upgrade) {
+        plan.knobs.feature_level_initial = base::feature_level::MIN;
+    }
     let tables = plan.scenario.service.clone().into_iter();
     let specs = tables.filter_map(|table| table.try_into::<service::Spec>().ok());
     let mut mounts = specs.flat_map(|spec| spec.volumes);

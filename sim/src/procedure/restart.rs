@@ -2,10 +2,9 @@
 
 use super::load::Load;
 use super::{POLL_INTERVAL, Run, checks};
-use crate::cluster::levels::NEXT;
 use crate::run::ending::RECOVERY_MAX;
 use crate::trace::Level;
-use base::feature_level::MAX;
+use base::feature_level::{MAX, MIN};
 use manager_api::Condition;
 use scenarios::{Action, Crash, Failure, failure};
 use std::time::Duration;
@@ -74,12 +73,12 @@ pub(super) async fn upgrade(run: &Run, load: &Load) -> Result<(), Failure> {
         let began = run.now();
         run.step("The followers get the new version, one after the other.");
         for name in &followers {
-            install(run, name, NEXT).await?;
+            install(run, name, MAX).await?;
         }
         if run.draw(0..2) == 0 {
             run.step("A follower goes back to the old version, and gets the new one again.");
+            install(run, &followers[0], MIN).await?;
             install(run, &followers[0], MAX).await?;
-            install(run, &followers[0], NEXT).await?;
             run.recorder
                 .sometimes("a manager went back to its old version");
         }
@@ -87,7 +86,7 @@ pub(super) async fn upgrade(run: &Run, load: &Load) -> Result<(), Failure> {
         run.succeed("cluster info").await?;
         run.expect_refusal("cluster upgrade", &leader).await?;
         run.step("The last manager gets the new version.");
-        install(run, &leader, NEXT).await?;
+        install(run, &leader, MAX).await?;
         wait_until_spare(run, &followers[0]).await?;
         run.step("The operator raises the feature level.");
         run.succeed("cluster upgrade --dry-run").await?;
@@ -96,7 +95,7 @@ pub(super) async fn upgrade(run: &Run, load: &Load) -> Result<(), Failure> {
         let is_raised = || {
             let mut statuses = run.cluster.statuses().into_iter();
             statuses
-                .all(|(_, status)| status.feature_level == NEXT)
+                .all(|(_, status)| status.feature_level == MAX)
                 .then_some(())
         };
         run.wait_for("the new feature level", is_raised).await
@@ -106,7 +105,7 @@ pub(super) async fn upgrade(run: &Run, load: &Load) -> Result<(), Failure> {
 
     run.step("Too late, a manager goes back to the old version.");
     let name = &run.pick(&followers);
-    install(run, name, MAX).await?;
+    install(run, name, MIN).await?;
     let exit = || run.cluster.exit_reason(name);
     let refusal = failure!(
         UnsafeSteps,
@@ -119,7 +118,7 @@ pub(super) async fn upgrade(run: &Run, load: &Load) -> Result<(), Failure> {
     if !reason.contains("level") {
         return Err(failure!(UnsafeSteps, "{refusal}, and ends with: {reason}"));
     }
-    run.cluster.levels.install(name, NEXT);
+    run.cluster.levels.install(name, MAX);
     run.end_process(name, Crash::Kill).await;
     run.cluster.start_process(name);
     run.pause(500..1_000).await;

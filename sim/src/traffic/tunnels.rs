@@ -1,5 +1,5 @@
-//! Reused tunnels between two production proxies, without a cluster. A third worker speaks the
-//! protocol of version 0.1.
+//! Reused tunnels between two production proxies, without a cluster. A third worker takes over
+//! when the server fails.
 //!
 //! The checker holds both ends of each connection: the client's, and the container's. It uses,
 //! aborts and stalls connections in a random order. Then a fault hits the idle and busy tunnels.
@@ -14,8 +14,7 @@ use crate::trace::{Level, Recorder};
 use base::types::{ClusterId, ServiceId, TaskId, WorkerId};
 use futures::future::try_join;
 use identity::{
-    CertificateAuthority, Credentials, Identity, Peer, PrivateKey, SigningRequest, Subject,
-    TrustBundle,
+    CertificateAuthority, Credentials, Identity, PrivateKey, SigningRequest, Subject, TrustBundle,
 };
 use madsim::time::{sleep, timeout};
 use proxy::tunnel::{self, Access, Auth, Incoming};
@@ -30,15 +29,14 @@ use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tls::{AcceptPolicy, Callers, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::watch;
 
 /// The workers. The number of a server is also the id and the slot of its task.
 const CALLER: usize = 0;
 const SERVER: usize = 1;
-const OLD_SERVER: usize = 2;
-const HOSTS: [&str; 3] = ["caller", "server", "old-server"];
+const SPARE: usize = 2;
+const HOSTS: [&str; 3] = ["caller", "server", "spare"];
 const IDS: [WorkerId; 3] = [WorkerId(1), WorkerId(2), WorkerId(3)];
 const PORT: u16 = 7_000;
 
@@ -123,7 +121,7 @@ struct Arrivals(Arc<Mutex<Vec<(DuplexStream, bool)>>>);
 
 impl Run<'_> {
     async fn check(&mut self, rng: &mut impl Rng) -> io::Result<()> {
-        for number in [CALLER, SERVER, OLD_SERVER] {
+        for number in [CALLER, SERVER, SPARE] {
             let worker = self.boot(number, rng).await?;
             self.workers.push(worker);
         }
@@ -289,10 +287,7 @@ impl Run<'_> {
         env.net = Net::new(self.network.driver(host));
         let tasks = env.tasks();
         let proxy = Proxy::new(&env, &tasks, host.to_owned(), Limits::default());
-        let old_tls = Tls::new(env.clock.clone(), Arc::new(|_: &Peer| false));
-        old_tls
-            .install(&self.certify(&proxy, number, rng)?)
-            .map_err(io::Error::other)?;
+        self.certify(&proxy, number, rng)?;
         let (tables, followed) = watch::channel(Arc::default());
         tasks.spawn(proxy.clone().run(followed));
         let worker = Worker {
@@ -305,13 +300,11 @@ impl Run<'_> {
         let arrivals = self.arrivals.clone();
         worker.tasks.spawn(async move {
             while let Ok((stream, from)) = listener.accept().await {
-                let (arrivals, proxy, old_tls) = (arrivals.clone(), proxy.clone(), old_tls.clone());
+                let arrivals = arrivals.clone();
+                let proxy = proxy.clone();
                 tasks.spawn(async move {
                     // The applications notice the errors that matter.
-                    match number {
-                        OLD_SERVER => arrivals.serve_old(&old_tls, stream).await.ok(),
-                        _ => arrivals.serve(&proxy, stream, &from).await.ok(),
-                    };
+                    arrivals.serve(&proxy, stream, &from).await.ok();
                 });
             }
         });
@@ -327,7 +320,7 @@ impl Run<'_> {
     }
 
     /// Installs new credentials. Tunnels accept those that are out of date.
-    fn certify(&self, proxy: &Proxy, number: usize, rng: &mut impl Rng) -> io::Result<Credentials> {
+    fn certify(&self, proxy: &Proxy, number: usize, rng: &mut impl Rng) -> io::Result<()> {
         const ISSUED_MS: u64 = 1_600_000_000_000;
         let (key, cluster) = (PrivateKey::generate(rng), ClusterId(1));
         let request =
@@ -350,8 +343,7 @@ impl Run<'_> {
         proxy.tunnels().install(Auth {
             credentials: Some(credentials.to_pem().to_string()),
             allows_plaintext: false,
-        })?;
-        Ok(credentials)
+        })
     }
 }
 
@@ -374,7 +366,7 @@ fn table() -> Table {
     };
     let service = Service {
         name: "db".to_owned(),
-        tasks: [SERVER, OLD_SERVER].map(task).into(),
+        tasks: [SERVER, SPARE].map(task).into(),
         ..Service::default()
     };
     Table {
@@ -397,26 +389,6 @@ impl Arrivals {
         let connect =
             |_: tunnel::Request| ready(Ok(self.connect(is_used.swap(true, Ordering::Relaxed))));
         incoming.serve(connect, pending::<()>).await
-    }
-
-    /// Version 0.1 knows neither ALPN nor frames.
-    async fn serve_old(&self, tls: &Tls, stream: Stream) -> io::Result<()> {
-        let policy = AcceptPolicy {
-            callers: Callers::Anyone,
-            allow_plaintext: false,
-        };
-        let mut stream = tls
-            .accept(stream, policy)
-            .await
-            .map_err(io::Error::other)?
-            .stream;
-        let mut request = [0_u8; 11];
-        stream.read_exact(&mut request).await?;
-        require(request[0] == 6, "the protocol is not TCP")?;
-        tunnel::respond(&mut stream, true).await?;
-        tokio::io::copy_bidirectional(&mut stream, &mut self.connect(false))
-            .await
-            .map(drop)
     }
 }
 

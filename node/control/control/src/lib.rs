@@ -344,7 +344,7 @@ fn initial_status(config: &Config) -> Status {
         history_from: Revision(1),
         key_count: 0,
         is_passive: false,
-        feature_level: 1,
+        feature_level: base::feature_level::MIN,
         store_bytes: 0,
         members: Vec::new(),
         read_only: false,

@@ -15,6 +15,7 @@ pub mod bootstrap;
 pub(crate) mod join_certificate;
 
 use crate::Shared;
+use base::feature_level;
 use base::files::sync_dir;
 use base::member::Member;
 use base::types::{CONTROL_GROUP, ClusterOrigin, Incarnation, Index, Term};
@@ -37,7 +38,7 @@ use rand_core::RngCore;
 use replica::raft::Log;
 use rt::{Event, IoThread};
 use state::Genesis;
-use state::command::Limits;
+use state::command::{Command, Limits, Op};
 use store::{Store, snapshot};
 use tokio::sync::mpsc;
 use transport::{Identity, Inbound};
@@ -482,10 +483,6 @@ pub fn recover(
         .map_err(to_text)?
         .unwrap_or_default();
     let meta = state::meta(&store).map_err(to_text)?;
-    // The identity file lacks the level if it was corrupted.
-    let level = meta.as_ref().map_or(1, |meta| meta.level());
-    host::datadir::level::record(&dirs.store, level)
-        .map_err(|error| excuse(&store, error.to_string()))?;
     let members = match &meta {
         Some(_) => state::members(&store).map_err(to_text)?,
         None => founding.members.clone(),
@@ -496,6 +493,17 @@ pub fn recover(
     let term = log.group.hard_state.unwrap_or_default().term;
     let applied = (Index(position.index), Term(position.term));
     let log = log.build(applied, conf);
+
+    // The identity file lacks the level if it was corrupted.
+    let level = meta.as_ref().map_or(feature_level::MIN, state::Meta::level);
+    if level < feature_level::MIN && !raises_level(&log, applied.0) {
+        let what = format!("the data directory {}", dirs.root.display());
+        host::datadir::level::check_state(&what, level, knobs.feature_level_max)
+            .map_err(|error| excuse(&store, error.to_string()))?;
+    }
+    host::datadir::level::record(&dirs.store, level)
+        .map_err(|error| excuse(&store, error.to_string()))?;
+
     // A node that has joined and has no state yet must accept a leader that joined later, or it
     // never gets a state.
     let newest = founding.members.iter().map(|member| member.id).max();
@@ -513,6 +521,18 @@ pub fn recover(
         next_id,
         term,
     })
+}
+
+/// Whether an entry after `applied` raises the feature level to one that this version runs.
+fn raises_level(log: &Log, applied: Index) -> bool {
+    let indexes = applied.0 + 1..=log.last().0.0;
+    indexes
+        .filter_map(|index| log.entry(Index(index)))
+        .filter_map(|entry| Command::decode(entry.data.clone()).ok()?.op)
+        .any(|op| match op {
+            Op::RaiseLevel(raise) => !raise.dry_run && raise.level >= feature_level::MIN,
+            _ => false,
+        })
 }
 
 /// The start fails for a `reason` that is not corruption of `store`, so it does not count against

@@ -353,13 +353,8 @@ impl LeaderState {
         }
     }
 
-    fn on_report(&mut self, mut reports: WorkerReports, answer: Answer) {
+    fn on_report(&mut self, reports: WorkerReports, answer: Answer) {
         let now = self.now();
-        if !self.has_level_0_2() {
-            (reports.is_shutting_down, reports.preparations) = (false, Vec::new());
-            reports.addresses.clear();
-            reports.storage = None;
-        }
         let known = self.cluster.fleet.view.workers.get(&reports.worker);
         let needs_entry = !reports.reports.is_empty()
             || !reports.preparations.is_empty()
@@ -657,10 +652,6 @@ impl LeaderState {
                 .then_some(self.reconcile_timer.not_before),
         ];
         all.into_iter().flatten().min()
-    }
-
-    fn has_level_0_2(&self) -> bool {
-        self.context.status.borrow().feature_level >= base::feature_level::V0_2
     }
 
     fn now(&self) -> Instant {

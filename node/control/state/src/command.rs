@@ -46,9 +46,7 @@ pub struct Command {
     /// without an API key.
     #[prost(string, tag = "5")]
     pub user: String,
-    /// Set in every command that a leader proposes while the feature level is higher than
-    /// [`base::feature_level::MAX`], which happens only in tests: it stands for a field that older
-    /// versions cannot read.
+    /// Stands for a field that needs the newest feature level. Only tests set it.
     #[prost(bool, tag = "6")]
     pub next_level: bool,
     /// The epoch for which the manager that received the request has a lease from the standby

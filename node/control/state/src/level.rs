@@ -7,6 +7,10 @@
 //!   does not read. No replica skips what others execute.
 //! - A worker that does not read the level cannot register.
 
+mod additions;
+
+pub use additions::{ADDITIONS, Addition, Usage};
+
 use super::apply::Batch;
 use super::command::{Command, Done, LevelDone, Op, RaiseLevel};
 use crate::{ClusterCommand, ClusterState};
@@ -16,41 +20,13 @@ use base::types::Index;
 use base::view::Error;
 use kv::{Abort, refuse};
 
-/// The feature level from which on leaders may propose `command`.
-pub fn needed(command: &Command) -> u32 {
-    if command.next_level {
-        return feature_level::MAX + 1;
-    }
-    match &command.op {
-        Some(Op::Cluster(op)) => needed_by_json(&op.json),
-        Some(Op::Site(command)) => command.feature_level(),
-        _ => 1,
-    }
-}
-
-/// Each parser stops at the type of another subject's command, which is the first field.
-fn needed_by_json(json: &[u8]) -> u32 {
-    if let Ok(command) = serde_json::from_slice::<access::Command>(json) {
-        return command.feature_level();
-    }
-    if let Ok(command) = serde_json::from_slice::<topics::Command>(json) {
-        return command.feature_level();
-    }
-    if let Ok(command) = serde_json::from_slice::<crate::ControlCommand>(json) {
-        return command.feature_level();
-    }
-    fleet::Command::feature_level(json)
-}
-
 /// Why `command` must not be proposed at `level`; none if it may.
 pub fn check(command: &Command, level: u32) -> Result<(), String> {
-    let needed = needed(command);
-    if needed <= level {
-        Ok(())
-    } else {
-        Err(format!(
+    match additions::needed_above(level, command, ADDITIONS) {
+        None => Ok(()),
+        Some(needed) => Err(format!(
             "this needs feature level {needed}, and the cluster has level {level}"
-        ))
+        )),
     }
 }
 
@@ -87,7 +63,8 @@ impl Batch<'_> {
 
     /// Stops this replica at a command that it does not read completely.
     pub(super) fn check_level(&self, index: Index, command: &Command) -> Result<(), Error> {
-        self.check_readable(index.0, needed(command))
+        additions::needed_above(self.level_max, command, ADDITIONS)
+            .map_or(Ok(()), |needed| self.check_readable(index.0, needed))
     }
 
     fn check_readable(&self, index: u64, level: u32) -> Result<(), Error> {
@@ -121,6 +98,7 @@ impl Batch<'_> {
         if !raise.dry_run && level > before {
             self.check_readable(self.applied.index, level)?;
             self.meta.feature_level = level;
+            // Only an old entry that is applied again finds level 1.
             if before < feature_level::V0_2 {
                 let (members, index) = (crate::members(&self.over)?, self.applied.index);
                 self.change_cluster(|cluster| {

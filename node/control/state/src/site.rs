@@ -64,22 +64,6 @@ pub enum SiteStep {
     Continue(Nothing),
 }
 
-impl SiteCommand {
-    /// The lowest feature level that allows the command.
-    pub(crate) fn feature_level(&self) -> u32 {
-        let Some(SiteStep::Change(json)) = &self.step else {
-            return 1;
-        };
-        match serde_json::from_slice(json) {
-            Ok(SiteChange::UpdatePeer { .. } | SiteChange::PutSecret { stack: Some(_), .. }) => {
-                base::feature_level::V0_2
-            }
-            Ok(SiteChange::PutService(spec)) => spec.feature_level(),
-            _ => 1,
-        }
-    }
-}
-
 impl From<SiteChange> for SiteStep {
     fn from(change: SiteChange) -> Self {
         let json = serde_json::to_vec(&change).expect("changes are plain data with text keys");

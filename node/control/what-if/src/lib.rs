@@ -45,8 +45,6 @@ pub struct Input {
     pub now_ms: u64,
     /// The setting `workers.down_after_ms`.
     pub down_after_ms: u64,
-    /// Whether the feature level allows early replacement.
-    pub replaces_early: bool,
 }
 
 #[derive(Clone, Debug)]

@@ -94,7 +94,7 @@ impl<'a> Faults<'a> {
         let gone = ready
             .iter()
             .filter(|worker| worker.is_gone() || self.down.workers.contains(&worker.id));
-        input.replaces_early && !failover::is_mass_failure(gone.count(), ready.len())
+        !failover::is_mass_failure(gone.count(), ready.len())
     }
 
     fn describe(&self) -> String {

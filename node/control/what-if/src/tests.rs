@@ -413,7 +413,7 @@ fn a_stack_has_the_fatal_machines_of_its_volumes_and_of_its_dependencies() {
 #[test]
 fn failover_is_early_unless_many_machines_fail() {
     let mut input = cluster("abcde", 5);
-    (input.down_after_ms, input.replaces_early) = (30_000, true);
+    input.down_after_ms = 30_000;
     input.service("web", 1, |spec| spec.failover.delay_ms = 1_000);
     for (down, wait) in [("m1", "about 5 s"), ("m1 m2", "about 31 s")] {
         assert!(input.ask(down, "", "").services[0].summary.contains(wait));

@@ -1,7 +1,6 @@
 //! Commands about access, as they are stored in the log.
 
 use crate::{AuthMode, KeyRotation, Quota, StoredCa, TokenRole};
-use base::feature_level;
 use base::records::{JsonCommand, write};
 use base::types::{Incarnation, NodeId};
 use bytes::Bytes;
@@ -110,28 +109,6 @@ pub enum Command {
     },
     /// Replaces a quota, or removes it if it has no rates.
     QuotaSet { quota: Quota },
-}
-
-impl Command {
-    /// The lowest feature level that allows the command.
-    pub fn feature_level(&self) -> u32 {
-        let is_new = match self {
-            Command::ApiKeyCreate { key } => {
-                key.member.is_some()
-                    || key
-                        .grants
-                        .iter()
-                        .any(identity::permissions::Grant::needs_owners)
-            }
-            Command::KeysRotate { rotation } => rotation
-                .authority
-                .iter()
-                .any(|record| !record.history.is_empty()),
-            Command::ClientCredentialIssue { .. } => true,
-            _ => false,
-        };
-        if is_new { feature_level::V0_2 } else { 1 }
-    }
 }
 
 impl JsonCommand for Command {

@@ -5,27 +5,27 @@
 //! and every worker reads the next one. Until then, leaders write only what the current level
 //! allows, so every member can go back to its previous version.
 //!
-//! To add something that older versions cannot read (a command, a field of a command, a file
-//! format), raise [`MAX`] once per release, and name what the new level allows in
-//! `state::level::needed`. Versions that read only a higher [`MIN`] can drop the code for older
-//! formats.
-
-/// The lowest feature level that this version reads.
-pub const MIN: u32 = 1;
+//! Each release adds one level. A command or field that the previous release cannot read needs a
+//! row in `state::level::ADDITIONS`. Any other new format or rule compares the level itself.
 
 /// The level of everything that version 0.2 adds.
+///
+/// No cluster runs below it. But one that began at level 1 can still have a snapshot of that level,
+/// followed by entries up to the one that raised it. So the state machines keep their rules for
+/// level 1: a replica that applies those entries again must reach the same state as the others.
 pub const V0_2: u32 = 2;
 
-/// The highest feature level that this version reads and writes.
-pub const MAX: u32 = V0_2;
+/// The level of everything that version 0.3 adds.
+pub const V0_3: u32 = 3;
 
-/// The default of the knob `feature_level_max`. The cargo feature `next-level` adds a level, so
-/// that `ci/real/upgrade` has two versions to upgrade between.
-pub(crate) const SUPPORTED: u32 = if cfg!(feature = "next-level") {
-    MAX + 1
-} else {
-    MAX
-};
+/// The lowest feature level at which this version runs a cluster.
+pub const MIN: u32 = V0_2;
+
+/// The version that raises a cluster to [`MIN`].
+const MIN_VERSION: &str = "0.2";
+
+/// The highest feature level that this version reads and writes.
+pub const MAX: u32 = V0_3;
 
 /// What a manager or worker says about its program.
 #[derive(
@@ -70,9 +70,11 @@ impl std::fmt::Display for Release {
 pub fn refusal(data: &str, level: u32, min: u32, max: u32) -> Option<String> {
     let version = env!("CARGO_PKG_VERSION");
     let advice = if level > max {
-        "run the version that the other nodes run, or a newer one"
+        "run the version that the other nodes run, or a newer one".to_owned()
     } else if level < min {
-        "run the previous version, raise the level with `seaworthy cluster upgrade`, then install this one"
+        format!(
+            "use version {MIN_VERSION} for it, and raise the level with `seaworthy cluster upgrade` before you install this version"
+        )
     } else {
         return None;
     };
@@ -92,7 +94,7 @@ mod tests {
         assert!(newer.contains("feature level 4") && newer.contains("levels 2 to 3"));
         assert!(newer.contains("or a newer one"));
         let older = refusal("the file", 1, 2, 3).unwrap();
-        assert!(older.contains("cluster upgrade"), "{older}");
+        assert!(older.contains("version 0.2") && older.contains("cluster upgrade"));
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! Operators set [`crate::config::Config`]; knobs are for developers. A knob exists only if a bound
 //! or a trade-off needs a number.
 
-use crate::feature_level::SUPPORTED;
+use crate::feature_level::MAX;
 use std::time::Duration;
 
 /// Timing profile of a Raft group, chosen by the operator.
@@ -63,6 +63,11 @@ impl Knobs {
     /// `worker_down` is short.
     pub fn worker_heartbeat_interval(&self) -> Duration {
         self.worker_heartbeat.min(self.worker_down / HEARTBEATS_MIN)
+    }
+
+    /// The feature level that this node offers to the other founding members of a new cluster.
+    pub fn bootstrap_level(&self) -> u32 {
+        self.feature_level_initial.min(self.feature_level_max)
     }
 }
 
@@ -268,7 +273,9 @@ knobs! {
     /// before it sends a separate message.
     commit_broadcast_delay: Duration = Duration::from_millis(1), (1, 20);
     /// Highest feature level that this node reads. The simulator sets it per node.
-    feature_level_max: u32 = SUPPORTED, (SUPPORTED.into(), SUPPORTED.into());
+    feature_level_max: u32 = MAX, (MAX.into(), MAX.into());
+    /// Highest feature level at which this node bootstraps a cluster. Tests of upgrades lower it.
+    feature_level_initial: u32 = MAX, (MAX.into(), MAX.into());
     /// Length of a segment file of a stream partition, bytes.
     stream_segment_bytes: u64 = 64 << 20, (64 << 10, 1 << 20);
     /// Bytes of commands that all stream partitions of a node together may have since they were

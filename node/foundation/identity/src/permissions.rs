@@ -192,13 +192,13 @@ pub fn prefix_of_keys<'a>(from: &'a [u8], end: &[u8]) -> &'a [u8] {
 }
 
 /// The service name whose permission stands for that of `network` at feature level 1.
-pub fn network_as_service(network: &str) -> String {
+fn network_as_service(network: &str) -> String {
     network.to_ascii_lowercase().replace(['_', '.'], "-")
 }
 
 impl Grant {
-    /// Whether version 0.1 would not know this grant, or would misread it.
-    pub fn needs_owners(&self) -> bool {
+    /// Whether it is about a stack or a network, and not only about names.
+    fn needs_owners(&self) -> bool {
         matches!(self, Grant::Stack(..) | Grant::Scoped(_, Kind::Network, _))
             || self
                 .limit()

@@ -103,14 +103,6 @@ pub struct Accepted {
     pub peer: Option<Peer>,
 }
 
-/// An opened connection.
-pub struct Connected {
-    pub stream: Stream,
-    pub peer: Peer,
-    /// The offered protocol that the server has chosen, if any.
-    pub protocol: Option<Vec<u8>>,
-}
-
 /// Whom a client wants to reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
@@ -280,17 +272,6 @@ impl Tls {
         stream: Stream,
         expected: Expected,
     ) -> Result<(Stream, Peer), Error> {
-        let connected = self.connect_offering(stream, expected, Vec::new()).await?;
-        Ok((connected.stream, connected.peer))
-    }
-
-    /// As [`Tls::connect`], and offers `protocols` with ALPN.
-    pub async fn connect_offering(
-        &self,
-        stream: Stream,
-        expected: Expected,
-        protocols: Vec<Vec<u8>>,
-    ) -> Result<Connected, Error> {
         let mut changes = self.0.current.subscribe();
         let current = changes.borrow_and_update().clone();
         let verifier = ServerVerifier {
@@ -320,7 +301,6 @@ impl Tls {
         };
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
-        config.alpn_protocols = protocols;
         // The verifier checks the identity; this name is neither sent nor checked.
         let name = ServerName::try_from("seaworthy").expect("a valid name");
         let connecting = TlsConnector::from(Arc::new(config)).connect(name, stream);
@@ -335,13 +315,8 @@ impl Tls {
             let checked = expected.check(Some(trust), &first, &others, clock.wall_ms());
             checked.map(drop)
         };
-        let protocol = stream.get_ref().1.alpn_protocol().map(<[u8]>::to_vec);
         let stream = VerifiedStream::new(Box::new(stream), changes, verify);
-        Ok(Connected {
-            stream: Box::new(stream),
-            peer,
-            protocol,
-        })
+        Ok((Box::new(stream), peer))
     }
 
     /// Whether a caller is still accepted: connections outlive removals.

@@ -82,7 +82,7 @@ pub struct ApiKeyRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
     /// Makes it the key of this manager's machine. It replaces the previous one, and is revoked
-    /// when the member is removed. Needs all permissions, and feature level 2.
+    /// when the member is removed. Needs all permissions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<NodeId>,
 }

@@ -43,25 +43,6 @@ pub struct Dns {
 }
 
 impl Spec {
-    /// The lowest feature level that has all fields in use.
-    pub fn feature_level(&self) -> u32 {
-        if self.builtin.is_none()
-            && !self.update.start_first_on_shutdown
-            && self.ipv4_ports().is_empty()
-            && crate::is_default(&self.failover)
-            && self.depends_on.is_empty()
-            && self.placement.peer_group.is_none()
-            && crate::is_default(&self.placement.upcoming)
-            && self.container.alias_checks.is_empty()
-            && self.container.dns == Dns::default()
-            && self.container.network_volumes.is_empty()
-            && self.volumes.iter().all(|mount| !mount.replicated)
-        {
-            return 1;
-        }
-        base::feature_level::V0_2
-    }
-
     pub(crate) fn check_alias_checks(&self, faults: &mut Vec<String>) {
         let checks = &self.container.alias_checks;
         if checks.len() > CHECKS_MAX {

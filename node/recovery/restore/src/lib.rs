@@ -55,6 +55,9 @@ pub struct NewCluster<'a, R: RngCore> {
     pub rng: R,
 }
 
+/// How errors name the source of a restore.
+const BACKUP: &str = "the backup";
+
 /// The archived log after a backup.
 pub struct ArchivedLog<'a> {
     /// Its parts, in order: consecutive entries.
@@ -69,7 +72,7 @@ pub fn begin_from_snapshot<R: RngCore>(
     new: NewCluster<'_, R>,
 ) -> Result<(Unfinished, Replayed), String> {
     let meta = snapshot::read_meta(file).map_err(|error| error.to_string())?;
-    check_level(meta.feature_level, new.knobs)?;
+    check_replayable(BACKUP, meta.feature_level, new.knobs)?;
     let dirs = Dirs::new(&new.config.data_dir);
     let lock = claim(&dirs)?;
     let store = Store::create(&dirs.store, new.knobs).map_err(|error| error.to_string())?;
@@ -113,6 +116,7 @@ fn replay<R: RngCore>(
             ));
         }
     }
+    check_level(BACKUP, store, new.knobs)?;
     if new.data_key.is_some() && data_key()? != before {
         return Err(
             "the secrets data key was rotated after this backup, so the backup's key cannot \
@@ -157,8 +161,16 @@ fn chown_to_dir_owner(dir: &Path) -> Result<(), String> {
 }
 
 /// Refuses a state that this version does not read completely.
-fn check_level(level: u32, knobs: &Knobs) -> Result<(), String> {
-    let checked = host::datadir::level::check_state(level, knobs.feature_level_max);
+fn check_replayable(what: &str, level: u32, knobs: &Knobs) -> Result<(), String> {
+    let checked = host::datadir::level::check_replayable(what, level, knobs.feature_level_max);
+    checked.map_err(|error| error.to_string())
+}
+
+/// Refuses a state whose feature level is still too low after its log was applied.
+fn check_level(what: &str, store: &Store, knobs: &Knobs) -> Result<(), String> {
+    let meta = state::meta(store).map_err(|error| error.to_string())?;
+    let level = meta.ok_or("it has no state")?.level();
+    let checked = host::datadir::level::check_state(what, level, knobs.feature_level_max);
     checked.map_err(|error| error.to_string())
 }
 

@@ -9,7 +9,9 @@
 //! later ones. Then a directory with a corrupt log can be the best one, too (`source`).
 
 use super::source::{Source, salvage};
-use super::{NewCluster, Unfinished, begin, check_level, chown_to_dir_owner, claim};
+use super::{
+    NewCluster, Unfinished, begin, check_level, check_replayable, chown_to_dir_owner, claim,
+};
 use backup::restored::{Candidate, Comparison, PossibleLoss};
 use base::knobs::Knobs;
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId};
@@ -74,7 +76,8 @@ impl RecoverySource {
     /// Begins a cluster from the best directory, which stays as it is. Uses the data key of any
     /// of the managers.
     pub fn begin<R: RngCore>(&self, mut new: NewCluster<'_, R>) -> Result<Unfinished, String> {
-        check_level(self.best.level(), new.knobs)?;
+        let what = "the recovered state";
+        check_replayable(what, self.best.level(), new.knobs)?;
         let dirs = Dirs::new(&new.config.data_dir);
         let lock = claim(&dirs)?;
         // The log is applied to a copy: the old manager must not find entries in its store that
@@ -82,6 +85,7 @@ impl RecoverySource {
         let store = self.best.copy_state(&dirs, new.knobs, new.now_ms);
         let store = store.map_err(|error| error.to_string())?;
         let applied = self.best.apply_entries(&store, new.knobs.feature_level_max);
+        let applied = applied.and_then(|()| check_level(what, &store, new.knobs));
         let data_key = applied.and_then(|()| match new.data_key.take() {
             None => self.find_data_key(&store),
             given => Ok(given),

@@ -4,7 +4,7 @@
 use super::{ArchivedLog, Created, NewCluster, Replayed, Unfinished, begin_from_snapshot, compare};
 use backup::fetched::Until;
 use base::config::Config;
-use base::feature_level::MAX;
+use base::feature_level::{MAX, MIN};
 use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, Role, Term};
@@ -427,9 +427,13 @@ async fn older_copies_do_not_hide_the_best_corrupt_directory() {
 #[tokio::test]
 async fn a_version_that_does_not_read_the_feature_level_creates_no_cluster() {
     let (old_home, home) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (config, older) = (Config::single_node(home.path()), Knobs::default());
+    let config = Config::single_node(home.path());
+    let older = Knobs {
+        feature_level_max: MIN,
+        ..Knobs::default()
+    };
     let newer = Knobs {
-        feature_level_max: MAX + 1,
+        feature_level_initial: MIN,
         ..Knobs::default()
     };
     let old = leader_with(old_home.path(), newer.clone()).await;
@@ -455,7 +459,7 @@ async fn a_version_that_does_not_read_the_feature_level_creates_no_cluster() {
         .unwrap();
     assert!(refused.contains("has feature level"), "{refused}");
     let mut identity = read_identity_file(&Dirs::new(&crashed)).unwrap().unwrap();
-    identity.feature_level = 1;
+    identity.feature_level = MIN;
     write_identity_file(&Dirs::new(&crashed), &identity).unwrap();
     let source = compare(&[crashed], &older, &journal).unwrap();
     let refused = source.begin(new(&config, &older)).err().unwrap();
@@ -469,7 +473,7 @@ async fn a_version_that_does_not_read_the_feature_level_creates_no_cluster() {
     // Nothing was left behind, and the right version records the level.
     from_snapshot(&file, no_log(&mut std::iter::empty()), new(&config, &newer)).unwrap();
     let identity = read_identity_file(&Dirs::new(&config.data_dir)).unwrap();
-    assert_eq!(identity.unwrap().feature_level, MAX + 1);
+    assert_eq!(identity.unwrap().feature_level, MAX);
 }
 
 /// Root restores, and the manager runs as the owner of the directory.

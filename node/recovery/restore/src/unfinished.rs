@@ -99,7 +99,7 @@ impl Unfinished {
         let (name, position) = (&self.created.members[0].name, self.created.position);
         let mut file = IdentityFile::fresh(name, incarnation);
         // Before the log: a version that does not read the level must refuse the directory.
-        file.feature_level = self.level.max(1);
+        file.feature_level = self.level;
         if !self.streams.partitions.is_empty() {
             self.write_groups_log()?;
             // Otherwise a first start without their volume would found empty partitions.

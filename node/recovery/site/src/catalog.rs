@@ -120,9 +120,7 @@ async fn observe_backups(context: &Context, has_schedule: bool) {
     let handle = &context.handle;
     // A follower never takes over.
     let has_schedule = has_schedule && !context.site.is_follower;
-    if handle.cluster().backup_status.primary_has_schedule != has_schedule
-        && handle.status().feature_level >= base::feature_level::V0_2
-    {
+    if handle.cluster().backup_status.primary_has_schedule != has_schedule {
         let command = ControlCommand::from(BackupChange::ObservePrimary { has_schedule });
         handle.command(&command, None).await.ok();
     }
@@ -180,7 +178,6 @@ async fn follow_secret(
     let value = value.filter(|value| value.len() <= secrets::VALUE_BYTES_MAX);
     let value =
         value.ok_or_else(|| conflict(format!("cannot decrypt secret {name} of the primary")))?;
-    let stack = stack.filter(|_| handle.status().feature_level >= base::feature_level::V0_2);
     let cluster = handle.cluster();
     let has_same_owner = cluster
         .fleet

@@ -9,7 +9,6 @@ use crate::peer::Peer;
 use api_types::Call;
 use api_types::cluster::Discovery;
 use api_types::operations::Discover;
-use base::feature_level;
 use client::{Client, ClientRequest};
 use cluster_types::site::{ENDPOINTS_MAX, SitePeer};
 use futures::future::join_all;
@@ -28,9 +27,7 @@ pub(crate) async fn run(context: &Context) {
     let (known, mut peer) = (&context.site.peer, Peer::new(context, TIMEOUT));
     let mut turn = 0;
     loop {
-        if context.handle.status().feature_level >= feature_level::V0_2
-            && let Ok(client) = peer.client().await
-        {
+        if let Ok(client) = peer.client().await {
             match discover(&client, known, &known.endpoints[turn]).await {
                 None => turn = (turn + 1) % known.endpoints.len(),
                 Some(found) if found == *known => {}

@@ -6,10 +6,8 @@ use access::{TokenRole, token_hash};
 use api_types::Call;
 use api_types::access::ApiKeyRequest;
 use api_types::operations::{CreateApiKey, CreateToken, ShowCluster};
-use api_types::params::LINEARIZABLE;
 use api_types::tokens::TokenRequest;
 use base::config::TokenText;
-use base::feature_level;
 use cli::Error;
 use client::remote::Remote;
 use identity::token::Invitation;
@@ -136,16 +134,12 @@ pub(super) async fn create_worker_token(record: &Record, remote: &Remote) -> Res
 /// Creates an admin API key that is revoked when this machine's manager is removed.
 pub(super) async fn create_machine_key(record: &Record, remote: &Remote) -> Result<String, Error> {
     let own = load(TokenRole::Manager, record)?;
-    let (cluster, _) = remote
-        .call(Call::<ShowCluster>::new().with(&LINEARIZABLE, true))
-        .await?;
     let request = ApiKeyRequest {
         user: record.name.clone(),
         grants: Grants::all().iter().map(ToString::to_string).collect(),
         ttl_ms: None,
         member: match own.identity().subject {
-            Subject::Manager(id) if cluster.feature_level >= feature_level::V0_2 => Some(id),
-            // The upgrade to that level binds the key by its name.
+            Subject::Manager(id) => Some(id),
             _ => None,
         },
     };

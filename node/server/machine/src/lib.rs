@@ -34,7 +34,6 @@ use api_types::machines::{AgentAction, MachineChange};
 use api_types::operations::{ShowAuth, ShowCluster, ShowNode};
 use api_types::params::{LINEARIZABLE, NODE};
 use base::error::Code;
-use base::feature_level;
 use cli::Error;
 use cli::daemons::machine::{Join, Machine, invite, parse_worker_flags};
 use cli::daemons::worker::WorkerOptions;
@@ -475,7 +474,7 @@ fn refused(error: Error) -> Error {
     }
 }
 
-/// Returns whether the machine is a candidate. In an older cluster, the agent registers it later.
+/// Returns whether the machine is a candidate.
 async fn register(
     mut agent: Agent,
     record: &Record,
@@ -484,9 +483,6 @@ async fn register(
 ) -> Result<bool, Error> {
     let call = Call::<ShowCluster>::new().with(&LINEARIZABLE, true);
     let (cluster, _) = remote.call(call).await?;
-    if cluster.feature_level < feature_level::V0_2 {
-        return Ok(false);
-    }
     let action = candidacy.map(|token| AgentAction::Volunteer {
         manager_token: token.reveal().to_string(),
     });

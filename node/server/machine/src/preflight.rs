@@ -6,8 +6,8 @@ use crate::network;
 use crate::record::Record;
 use api_types::Call;
 use api_types::cluster::{JOIN_CHECK_GREETING, JoinCheckRequest, MemberInfo};
-use api_types::operations::CheckJoin;
-use base::error::Code;
+use api_types::operations::{CheckJoin, ShowCluster};
+use base::feature_level::{self, MAX, MIN};
 use cli::Error;
 use cli::daemons::machine::{Machine, parse_worker_flags};
 use client::remote::{Remote, decode};
@@ -41,6 +41,7 @@ impl Setup<'_> {
         }
         findings.extend(network::unusable_ports(&self.env, record).await);
         if let Some(remote) = cluster {
+            check_feature_level(remote).await?;
             findings.extend(check_outbound(&self.env, record, remote).await?);
             let task_ports = &worker.config.task_ports;
             findings.extend(check_inbound(&self.env, record, task_ports, remote).await?);
@@ -53,6 +54,15 @@ impl Setup<'_> {
             findings.join("\n  - ")
         );
         Err(Error::local(message, hint))
+    }
+}
+
+/// The managers of an older version would admit this machine, which could not serve them.
+async fn check_feature_level(remote: &Remote) -> Result<(), Error> {
+    let (cluster, _) = remote.call(Call::<ShowCluster>::new()).await?;
+    match feature_level::refusal("the cluster", cluster.feature_level, MIN, MAX) {
+        Some(refusal) => Err(Error::local(refusal, "")),
+        None => Ok(()),
     }
 }
 
@@ -144,13 +154,7 @@ async fn request_callback(
     let (mut request, mut clock) = (JoinCheckRequest { addresses }, None);
     for _ in 0..ATTEMPTS {
         let sent_ms = env.clock.wall_ms();
-        let response = match remote.call(Call::<CheckJoin>::new().body(&request)).await {
-            // A manager of version 0.1.
-            Err(Error::Remote(error)) if error.code == Code::NotFound => {
-                return Ok((Vec::new(), None));
-            }
-            response => response?.0,
-        };
+        let (response, _) = remote.call(Call::<CheckJoin>::new().body(&request)).await?;
         clock = check_clock(sent_ms..=env.clock.wall_ms(), response.time_ms);
         request.addresses = response.unreachable;
         if request.addresses.is_empty() {

@@ -272,34 +272,6 @@ enum OnlyServiceCreate {
     ServiceCreate,
 }
 
-/// Only what decides the feature level of a command, so that large ones are not built twice.
-#[derive(Deserialize)]
-struct NewFields {
-    #[serde(rename = "type")]
-    kind: HasNewFields,
-    stack: Option<String>,
-    #[serde(default)]
-    needs_new_id: bool,
-    is_reachable: Option<bool>,
-    spec: Option<crate::spec_level::NewSpecFields>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum HasNewFields {
-    BalancerSet,
-    FloatingIpAdd,
-    FloatingIpRemove,
-    ServiceCreate,
-    ServicePut,
-    WorkerRegister,
-    WorkerReachability,
-    VolumeCreate,
-    VolumeConvert,
-    VolumePromote,
-    SecretPut,
-}
-
 impl Command {
     /// Whether a leader accepts it below its low-water mark. Failovers, rollbacks and deletions
     /// must go on, and add little: the history of tasks and versions is bounded.
@@ -334,35 +306,6 @@ impl Command {
                 | Command::VolumeDeleted { .. }
                 | Command::SecretRemove { .. }
         )
-    }
-
-    /// The lowest feature level that allows the command with this JSON.
-    pub fn feature_level(json: &[u8]) -> u32 {
-        match serde_json::from_slice(json) {
-            Ok(
-                NewFields { stack: Some(_), .. }
-                | NewFields {
-                    is_reachable: Some(_),
-                    ..
-                }
-                | NewFields {
-                    kind:
-                        HasNewFields::BalancerSet
-                        | HasNewFields::FloatingIpAdd
-                        | HasNewFields::FloatingIpRemove
-                        | HasNewFields::VolumeConvert
-                        | HasNewFields::VolumePromote,
-                    ..
-                }
-                | NewFields {
-                    needs_new_id: true, ..
-                },
-            ) => base::feature_level::V0_2,
-            Ok(NewFields {
-                spec: Some(spec), ..
-            }) if spec.are_used() => base::feature_level::V0_2,
-            _ => 1,
-        }
     }
 
     /// Whether it changes what users have stored. The others are what the cluster does by itself,

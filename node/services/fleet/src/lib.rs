@@ -24,7 +24,6 @@ pub mod recent;
 mod records;
 pub mod secret;
 mod sizes;
-mod spec_level;
 pub mod switches;
 #[cfg(test)]
 mod tests;

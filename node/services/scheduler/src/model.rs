@@ -385,8 +385,8 @@ pub struct Limits {
     /// How long a start-first replacement may be pending before the old task is stopped first, if
     /// the service may be unavailable at all, milliseconds.
     pub pending_timeout_ms: u64,
-    /// Whether workers may be asked for a [`Preparation`]. Not below feature level 0.2, and not in
-    /// forecasts, whose workers are always ready.
+    /// Whether workers may be asked for a [`Preparation`]. Not in forecasts, whose workers are
+    /// always ready.
     pub allows_preparations: bool,
     /// How long a worker is down before its replicas are rebuilt elsewhere, milliseconds.
     pub rebuild_delay_ms: u64,

@@ -43,7 +43,7 @@ pub(super) struct SimulatedCluster {
     pub(super) faults: bool,
     /// Extra time for pulling an image, milliseconds.
     pub(super) fetch_ms: u64,
-    /// What connected workers report for unfinished preparations. None: a cluster of version 0.1.
+    /// What connected workers report for unfinished preparations. None: nothing is prepared.
     pub(super) readiness: Option<Readiness>,
     /// Number of failed tasks.
     pub(super) failed: u32,

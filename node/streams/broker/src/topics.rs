@@ -127,9 +127,6 @@ impl ClusterBroker {
 
     /// The brokers that new partitions should avoid.
     fn offline(&self, streams: &Streams) -> BTreeSet<NodeId> {
-        if self.shared.control.status().feature_level < base::feature_level::V0_2 {
-            return BTreeSet::new();
-        }
         crate::liveness::unreachable(&self.shared, streams)
     }
 

@@ -2,7 +2,6 @@
 
 use crate::BrokerDetails;
 use crate::placement::Assignments;
-use base::feature_level;
 use base::records::{JsonCommand, write};
 use base::types::{GroupId, Index, NodeId, Term};
 use bytes::Bytes;
@@ -172,21 +171,6 @@ impl JsonCommand for Command {
 }
 
 impl Command {
-    /// The lowest feature level at which every manager applies it alike.
-    pub fn feature_level(&self) -> u32 {
-        match self {
-            Command::TopicCreate { offline, .. } | Command::TopicGrow { offline, .. }
-                if !offline.is_empty() =>
-            {
-                feature_level::V0_2
-            }
-            Command::TopicRebuild { .. } | Command::PartitionRebuildStart { .. } => {
-                feature_level::V0_2
-            }
-            _ => 1,
-        }
-    }
-
     /// The topic that it creates, changes or removes.
     pub fn topic(&self) -> Option<&str> {
         match self {

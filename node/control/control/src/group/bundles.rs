@@ -89,7 +89,6 @@ impl Control {
 /// share one, so a leader with a full disk refuses no deletion because of its neighbours.
 fn values_read(command: &Command) -> Option<usize> {
     match &command.op {
-        _ if command.next_level => None,
         Some(Op::Put(put)) => Some(values_of_put(put)),
         Some(Op::Txn(txn)) if txn.has_put() => {
             let has_range = txn.ranges().any(|(.., end)| !end.is_empty());

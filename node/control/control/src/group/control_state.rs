@@ -232,7 +232,8 @@ impl StateMachine for ControlState {
             Err(error) if error.is_resource_exhausted() => return Ok(shortage(&error)),
             other => other.map_err(|error| error.to_string())?,
         };
-        level::check_state(meta.feature_level, self.knobs.feature_level_max)
+        let level_max = self.knobs.feature_level_max;
+        level::check_state("the leader's state", meta.feature_level, level_max)
             .map_err(|error| error.to_string())?;
         // The old store must close its files before a new one is created in its directory.
         self.store = None;
@@ -480,7 +481,7 @@ impl ControlState {
         changes.is_passive = Some(meta.is_passive());
         changes.next_member_id = meta.next_node_id;
         (changes.feature_level, changes.conf_index) = (meta.level(), meta.conf_index);
-        level::check_state(meta.level(), self.knobs.feature_level_max)?;
+        level::check_replayable("the state", meta.level(), self.knobs.feature_level_max)?;
         Ok(())
     }
 }

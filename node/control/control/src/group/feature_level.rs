@@ -7,6 +7,7 @@
 
 use super::{Changes, Control};
 use base::error::{Code, Error};
+use base::feature_level::MIN;
 use base::member::Member;
 use base::types::{Index, NodeId};
 use host::Host;
@@ -26,14 +27,16 @@ pub(super) struct FeatureLevel {
 impl FeatureLevel {
     pub(super) fn new() -> Self {
         FeatureLevel {
-            current: 1,
+            current: MIN,
             conf_index: 0,
             raised_at: Index(0),
         }
     }
 
     pub(super) fn update(&mut self, changes: &Changes) {
-        (self.current, self.conf_index) = (changes.feature_level, changes.conf_index);
+        // A node starts with a lower state only if its log raises the level.
+        self.current = changes.feature_level.max(MIN);
+        self.conf_index = changes.conf_index;
     }
 
     /// This node leads now. Former leaders may have raised the level in entries that it has not

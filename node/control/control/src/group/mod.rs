@@ -320,7 +320,6 @@ impl Control {
         if command.writer == 0 {
             command.writer = WRITER;
         }
-        command.next_level = self.level.current > base::feature_level::MAX;
         let wall_ms = host.shared.env.clock.wall_ms();
         command.time_ms = wall_ms;
         let cluster = self.shared.cluster.cluster();

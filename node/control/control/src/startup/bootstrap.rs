@@ -180,7 +180,9 @@ async fn bootstrap_or_join(
         let old_cluster = sign_of_old_cluster(shared, &listings.borrow());
         if may_found && old_cluster.is_none() && shared.host.env.clock.now() >= founds_from {
             let now_ms = shared.host.env.clock.wall_ms();
-            let mut identity = compute_identity(&founders, &me.name, incarnation, &answers, now_ms);
+            let level = common_level(shared.host.knobs.bootstrap_level(), &answers);
+            let mut identity =
+                compute_identity(&founders, &me.name, incarnation, &answers, level, now_ms);
             identity.origin.requires_auth = config.requires_auth();
             return Ok(identity);
         }
@@ -356,6 +358,11 @@ fn bootstrap_obstacle(
             let (peer, found) = (&other.peer, &answer.name);
             return Some(format!("{name}, but the node at {peer} is named {found}"));
         }
+        if answer.bootstrap_level < feature_level::MIN {
+            return Some(format!(
+                "{name}, whose version is too old: install this version there"
+            ));
+        }
         let theirs = answer.founders.iter().map(|founder| founder.name.as_str());
         let mut theirs: Vec<&str> = theirs.collect();
         theirs.sort_unstable();
@@ -469,6 +476,12 @@ fn config_token(shared: &Shared) -> String {
     token.map(|text| text.0.clone()).unwrap_or_default()
 }
 
+/// The highest feature level at which this node and the other founding members can bootstrap.
+fn common_level(own: u32, answers: &[(&MemberConfig, ProbeAnswer)]) -> u32 {
+    let levels = answers.iter().map(|(_, answer)| answer.bootstrap_level);
+    levels.fold(own, u32::min)
+}
+
 /// The result of the bootstrap, which every founding member computes identically: ids in the order
 /// of names, and a cluster id that hashes all of it. Each member's addresses are in its own
 /// spelling, because configurations may differ in it.
@@ -477,6 +490,7 @@ fn compute_identity(
     me: &str,
     incarnation: Incarnation,
     answers: &[(&MemberConfig, ProbeAnswer)],
+    level: u32,
     now_ms: u64,
 ) -> ClusterIdentity {
     let member = |config: &MemberConfig| {
@@ -500,8 +514,6 @@ fn compute_identity(
     for (place, member) in members.iter_mut().enumerate() {
         member.id = place as u64 + 1;
     }
-    let levels = answers.iter().map(|(_, answer)| answer.bootstrap_level);
-    let level = levels.fold(feature_level::MAX, u32::min).max(1);
     let cluster = cluster_id(&members, level);
     let own = members
         .iter()
@@ -535,9 +547,9 @@ fn cluster_id(members: &[Member], level: u32) -> ClusterId {
 /// The feature level at which `founders` bootstrapped `cluster`. A node that rebuilds its store
 /// from the whole log must start there, whichever version it runs now.
 pub(super) fn initial_level(cluster: ClusterId, founders: &[Member]) -> u32 {
-    (feature_level::MIN..=feature_level::MAX)
+    (1..=feature_level::MAX)
         .find(|level| cluster_id(founders, *level) == cluster)
-        .unwrap_or(feature_level::MIN)
+        .unwrap_or(1)
 }
 
 /// Rejects a request that arrives during startup.
@@ -590,7 +602,7 @@ fn startup_probe_answer(
         incarnation: incarnation.0,
         founders: founders.into_iter().map(founder).collect(),
         lost: lost.unwrap_or_default().to_owned(),
-        bootstrap_level: feature_level::MAX,
+        bootstrap_level: shared.host.knobs.bootstrap_level(),
         ..ProbeAnswer::default()
     }
 }
@@ -610,6 +622,7 @@ fn respond_during_startup(answer: impl FnOnce() -> ProbeAnswer, inbound: Option<
 #[cfg(test)]
 mod tests {
     use super::*;
+    use base::feature_level::{MAX, MIN};
 
     fn founder(name: &str, peer: &str) -> MemberConfig {
         MemberConfig {
@@ -631,6 +644,7 @@ mod tests {
             name: name.to_owned(),
             incarnation: u64::from(name.as_bytes()[1]),
             founders: founders.iter().map(member).collect(),
+            bootstrap_level: MAX,
             ..ProbeAnswer::default()
         }
     }
@@ -642,9 +656,9 @@ mod tests {
         let incarnation = |name: &str| Incarnation(new_node_answer(name, &[]).incarnation);
         let answers = [(&first[1], new_node_answer("n2", &second))];
         assert_eq!(bootstrap_obstacle(&first, &answers), None);
-        let at_first = compute_identity(&first, "n1", incarnation("n1"), &answers, 5);
+        let at_first = compute_identity(&first, "n1", incarnation("n1"), &answers, MAX, 5);
         let answers = [(&second[0], new_node_answer("n1", &first))];
-        let at_second = compute_identity(&second, "n2", incarnation("n2"), &answers, 6);
+        let at_second = compute_identity(&second, "n2", incarnation("n2"), &answers, MAX, 6);
         assert_eq!(at_first.cluster, at_second.cluster);
         assert_eq!(at_first.members, at_second.members);
         assert_eq!(at_second.members[0].peer, "10.0.0.1:7", "as n1 spells it");
@@ -661,12 +675,24 @@ mod tests {
                 ..new_node_answer("n2", &founders)
             };
             let answers = [(&founders[1], answer)];
-            let identity = compute_identity(&founders, "n1", Incarnation(1), &answers, 5);
+            let level = common_level(MAX, &answers);
+            let identity = compute_identity(&founders, "n1", Incarnation(1), &answers, level, 5);
             initial_level(identity.cluster, &identity.members)
         };
-        assert_eq!(level_with(0), 1, "version 0.1 does not send the field");
-        assert_eq!(level_with(feature_level::MAX), feature_level::MAX);
-        assert_eq!(level_with(feature_level::MAX + 1), feature_level::MAX);
+        assert_eq!(level_with(MIN), MIN);
+        assert_eq!(level_with(MAX), MAX);
+        assert_eq!(level_with(MAX + 1), MAX);
+    }
+
+    #[test]
+    fn no_bootstrap_with_a_founder_that_is_too_old() {
+        let founders = [founder("n1", "a"), founder("n2", "b")];
+        let answer = ProbeAnswer {
+            bootstrap_level: MIN - 1,
+            ..new_node_answer("n2", &founders)
+        };
+        let obstacle = bootstrap_obstacle(&founders, &[(&founders[1], answer)]).unwrap();
+        assert!(obstacle.contains("n2, whose version is too old"));
     }
 
     #[test]

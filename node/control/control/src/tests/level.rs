@@ -6,7 +6,7 @@ use crate::testing::Running;
 use crate::tests::cluster::{WAIT_TIMEOUT, founder, free, start_with, stop, wait_for_status};
 use base::config::MemberConfig;
 use base::error::{Code, Error};
-use base::feature_level::MAX;
+use base::feature_level::{MAX, MIN};
 use base::knobs::Knobs;
 use manager_api::{Condition, Status};
 use rt::real;
@@ -14,8 +14,6 @@ use state::MemberChange;
 use state::command::{Command, Done, LevelDone, Op, Outcome, RaiseLevel};
 use std::path::Path;
 use std::time::Duration;
-
-const NEXT: u32 = MAX + 1;
 
 /// Starts a manager whose version reads levels up to `level_max`.
 async fn start(
@@ -65,7 +63,7 @@ async fn the_level_follows_the_oldest_manager() {
         members.push(founder(name, &free()));
     }
     let mut nodes = Vec::new();
-    for (member, level_max) in members.iter().zip([NEXT, NEXT, MAX]) {
+    for (member, level_max) in members.iter().zip([MAX, MAX, MIN]) {
         nodes.push(start(home, member, &members, level_max).await);
     }
     until_checked(&nodes[0], |result| {
@@ -78,28 +76,32 @@ async fn the_level_follows_the_oldest_manager() {
     })
     .await;
     assert!(raise(&nodes[1], false).await.is_err());
+    let newer = Command {
+        next_level: true,
+        ..crate::testing::put_command()
+    };
+    let early = nodes[0].handle.propose(newer.clone(), None).await;
+    assert!(early.unwrap_err().message.contains("needs feature level"));
 
     // The last manager gets the new version.
     stop(nodes.pop().unwrap()).await;
-    nodes.push(start(home, &members[2], &members, NEXT).await);
+    nodes.push(start(home, &members[2], &members, MAX).await);
     until_checked(&nodes[0], Result::is_ok).await;
     let raised = raise(&nodes[0], false).await.unwrap();
-    let (before, level) = (MAX, NEXT);
+    let (before, level) = (MIN, MAX);
     assert_eq!(raised.done, Some(Done::Level(LevelDone { before, level })));
     for node in &nodes {
-        wait_for_status(node, |status| status.feature_level == NEXT).await;
+        wait_for_status(node, |status| status.feature_level == MAX).await;
     }
-    // From now on, commands have what only the next level allows.
-    let command = crate::testing::put_command();
-    nodes[0].handle.propose(command, None).await.unwrap();
+    nodes[0].handle.propose(newer, None).await.unwrap();
 
     // The old version refuses the data and changes nothing.
     stop(nodes.pop().unwrap()).await;
-    let old = start(home, &members[2], &members, MAX).await;
+    let old = start(home, &members[2], &members, MIN).await;
     let ended = old.ended().await;
     assert!(ended.poisoned && ended.reason.contains("has feature level"));
     assert!(ended.reason.contains("nothing was changed"));
-    let back = start(home, &members[2], &members, NEXT).await;
+    let back = start(home, &members[2], &members, MAX).await;
     wait_for_status(&back, |status| status.leader.0 != 0).await;
     nodes.push(back);
 
@@ -111,7 +113,7 @@ async fn the_level_follows_the_oldest_manager() {
         http: late.http.clone(),
     };
     nodes[0].handle.change_members(add, None).await.unwrap();
-    let old = start(home, &late, &members, MAX).await;
+    let old = start(home, &late, &members, MIN).await;
     let refused = |status: &Status| match &status.condition {
         Condition::Starting { waiting_for } => waiting_for.contains("manager n4 is too old"),
         _ => false,

@@ -318,8 +318,8 @@ impl CertificateKeeper {
 
     /// Ends the acceptance of a replaced CA when all nodes have new certificates.
     async fn finish_rotation(&self, cluster: &ClusterState) -> Result<(), Error> {
-        // Feature level 1 keeps no history, so clients and other sites need the new CA first. Only
-        // the operator knows when they have it.
+        // A rotation that began at feature level 1 has no history, so clients and other sites need
+        // the new CA first. Only the operator knows when they have it.
         let record = cluster.access.usable_ca();
         if record.is_none_or(|record| record.history.is_empty()) {
             return Ok(());

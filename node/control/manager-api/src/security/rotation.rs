@@ -9,7 +9,6 @@ use crate::security::certificates::is_rotating;
 use crate::{Handle, Status};
 use access::Command;
 use base::error::{Code, Error};
-use base::feature_level;
 use base::types::{Consistency, NodeId};
 use scheduler::model::Status as WorkerStatus;
 use state::ClusterState;
@@ -37,12 +36,7 @@ impl Handle {
             let hint = "`seaworthy cluster auth` lists the nodes that still need a new certificate";
             Error::new(Code::Conflict, refused.to_string()).hint(hint)
         })?;
-        let mut rotation = Box::new(rotation);
-        if let Some(record) = &mut rotation.authority
-            && status.feature_level < feature_level::V0_2
-        {
-            record.history.clear();
-        }
+        let rotation = Box::new(rotation);
         let (command, left) = (Command::KeysRotate { rotation }, self.time_left(end)?);
         let (_, outcome) = self.command(&command, Some(left)).await?;
         Ok(outcome)

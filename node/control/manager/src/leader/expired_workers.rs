@@ -37,8 +37,7 @@ impl LeaderState {
     }
 
     pub(super) fn suspects_due(&self) -> Option<Instant> {
-        let is_active =
-            self.liveness.count() > 0 && self.context.probes_workers() && self.has_level_0_2();
+        let is_active = self.liveness.count() > 0 && self.context.probes_workers();
         is_active.then_some(self.next_suspects_check)
     }
 

@@ -44,7 +44,7 @@ impl LeaderState {
             clock_stable_since_ms: self.clock_stable_since_ms,
             leases: self.leases.at(now),
             limits: Limits {
-                allows_preparations: self.has_level_0_2(),
+                allows_preparations: true,
                 rebuild_delay_ms: u64::try_from(rebuild_delay.as_millis()).unwrap_or(u64::MAX),
                 ..Limits::default()
             },

@@ -148,26 +148,6 @@ impl JsonCommand for ClusterCommand {
     }
 }
 
-impl ControlCommand {
-    /// The feature level from which on leaders may propose it.
-    pub fn feature_level(&self) -> u32 {
-        let is_in_first_release = matches!(
-            self,
-            ControlCommand::PreviousKeyDrop { .. }
-                | ControlCommand::AuditRecord { .. }
-                | ControlCommand::RecoveryKeySet { .. }
-                | ControlCommand::RepairSet { .. }
-                | ControlCommand::RepairRecord { .. }
-                | ControlCommand::WorkersAdopt { .. }
-        );
-        if is_in_first_release {
-            1
-        } else {
-            base::feature_level::V0_2
-        }
-    }
-}
-
 impl JsonCommand for ControlCommand {
     fn to_json(&self) -> Bytes {
         write(self)

@@ -49,17 +49,12 @@ fn a_member_has_one_key_until_its_removal() {
 }
 
 #[test]
-fn the_upgrade_binds_the_keys_of_level_1() {
+fn the_entry_that_left_level_1_binds_its_keys() {
     let mut state = TestState::new();
     let mut batch = Batch::new(&state.0).unwrap();
     batch.meta.feature_level = 1;
     let writes = batch.finish();
     state.0.write(&writes);
-    let bound = Command {
-        op: Some(create(1, "n2", Some(2))),
-        ..Command::default()
-    };
-    assert!(crate::level::check(&bound, 1).is_err());
     state.op(create(1, "ann", None));
     state.op(create(2, "n2", None));
     state.op(Op::RaiseLevel(RaiseLevel {

@@ -8,7 +8,6 @@ mod machine_keys;
 mod memory_use;
 mod model;
 mod site;
-mod spec_levels;
 mod versions;
 
 use super::command::*;

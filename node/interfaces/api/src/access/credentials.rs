@@ -10,7 +10,6 @@ use api_types::access::{
     CertificateIssued, CertificateRequest, SignedTokenIssued, SignedTokenRequest,
 };
 use base::error::{Code, Error};
-use base::feature_level;
 use identity::UserName;
 use identity::api_key::SecretId;
 use identity::ca::{USER_LIFETIME, USER_LIFETIME_MAX};
@@ -169,7 +168,7 @@ impl Terms {
 pub(super) async fn note_expiry(call: &ApiRequest, end_ms: u64) -> Result<(), Error> {
     let handle = &call.api.handle;
     let is_covered = handle.cluster().access.settings.clients_until_ms >= Some(end_ms);
-    if is_covered || handle.status().feature_level < feature_level::V0_2 {
+    if is_covered {
         return Ok(());
     }
     let until_ms = end_ms.next_multiple_of(EXPIRY_STEP_MS);

@@ -262,7 +262,7 @@ fn check_role(
         return Ok(Scope::Everything);
     }
     if let Some(kind) = call.route.kind.filter(|kind| kind.can_belong_to_stack()) {
-        StackAccess::new(fleet, call, caller).check_request(call, role, kind)?;
+        StackAccess::new(fleet, caller).check_request(call, role, kind)?;
         return Ok(Scope::Limited);
     }
     match call.route.id {
@@ -383,7 +383,7 @@ fn check_extra_permission(
     let Some(permission) = call.route.extra_permission else {
         return Ok(());
     };
-    let mut objects = StackAccess::new(&cluster.fleet, call, caller);
+    let mut objects = StackAccess::new(&cluster.fleet, caller);
     let check_new_spec = |objects: &StackAccess<'_>, spec: &Spec| {
         objects.check_spec(spec)?;
         objects.check_routes(spec)?;

@@ -13,7 +13,7 @@ use api_types::params::{IMAGE, NAME_PREFIX, SECRET, VOLUME};
 use base::error::{Code, Error};
 use base::types::ServiceId;
 use fleet::Fleet;
-use identity::permissions::{Kind, Object, Permission, Role, network_as_service};
+use identity::permissions::{Kind, Object, Permission, Role};
 use identity::{Grants, Needed, stack_scope};
 use serde::Deserialize;
 use service::{Spec, networks};
@@ -23,7 +23,6 @@ use std::collections::BTreeMap;
 pub(super) struct StackAccess<'a> {
     fleet: &'a Fleet,
     caller: &'a Caller<'a>,
-    has_owners: bool,
     /// Secrets that earlier changes of the same request would create, with their stacks.
     new_secrets: BTreeMap<String, Option<String>>,
 }
@@ -32,7 +31,6 @@ pub(super) struct StackAccess<'a> {
 #[derive(Clone, Debug)]
 pub(crate) struct Visibility {
     grants: Grants,
-    has_owners: bool,
 }
 
 /// The fields of a request body that identify a new object.
@@ -42,21 +40,15 @@ struct NewObject {
     stack: Option<String>,
 }
 
-/// Whether owners are recorded. Until an upgrade from 0.1 is finished, only names count.
-pub(crate) fn has_owners(call: &ApiRequest) -> bool {
-    call.api.handle.subscribe_status().borrow().feature_level >= base::feature_level::V0_2
-}
-
 impl Visibility {
     pub(crate) fn of(call: &ApiRequest) -> Result<Self, Error> {
         Ok(Visibility {
             grants: caller_grants(call)?,
-            has_owners: has_owners(call),
         })
     }
 
     pub(crate) fn includes(&self, kind: Kind, stack: Option<&str>, name: &str) -> bool {
-        let name = stack_scope::qualified(stack.filter(|_| self.has_owners), name);
+        let name = stack_scope::qualified(stack, name);
         let needed = Needed::Role(Role::Read, Object::Named(kind, name.as_bytes()));
         self.grants.check(&needed).is_ok()
     }
@@ -78,11 +70,10 @@ impl Visibility {
 }
 
 impl<'a> StackAccess<'a> {
-    pub(super) fn new(fleet: &'a Fleet, call: &ApiRequest, caller: &'a Caller<'a>) -> Self {
+    pub(super) fn new(fleet: &'a Fleet, caller: &'a Caller<'a>) -> Self {
         StackAccess {
             fleet,
             caller,
-            has_owners: has_owners(call),
             new_secrets: BTreeMap::new(),
         }
     }
@@ -236,13 +227,13 @@ impl<'a> StackAccess<'a> {
         permission: Permission,
         spec: &Spec,
     ) -> Result<(), Error> {
-        let name = self.qualified(spec.stack.as_deref(), &spec.name);
+        let name = stack_scope::qualified(spec.stack.as_deref(), &spec.name);
         self.caller
             .check(&Needed::Permission(permission, name.as_bytes()))
     }
 
     pub(super) fn check_secret_value(&self, name: &str) -> Result<(), Error> {
-        let name = self.qualified(self.owner(Kind::Secret, name), name);
+        let name = stack_scope::qualified(self.owner(Kind::Secret, name), name);
         self.caller.check(&Needed::Permission(
             Permission::SecretValues,
             name.as_bytes(),
@@ -275,14 +266,6 @@ impl<'a> StackAccess<'a> {
     }
 
     fn check_network(&self, network: &str) -> Result<(), Error> {
-        if !self.has_owners {
-            return self.check_role(
-                Role::Operate,
-                Kind::Service,
-                None,
-                &network_as_service(network),
-            );
-        }
         // Whoever may change all services in a network can get into it anyway.
         let stack = networks::stack_of(network);
         let all = stack.map(|stack| format!("{stack}-")).unwrap_or_default();
@@ -381,13 +364,9 @@ impl<'a> StackAccess<'a> {
         stack: Option<&str>,
         name: &str,
     ) -> Result<(), Error> {
-        let name = self.qualified(stack, name);
+        let name = stack_scope::qualified(stack, name);
         self.caller
             .check(&Needed::Role(role, Object::Named(kind, name.as_bytes())))
-    }
-
-    fn qualified(&self, stack: Option<&str>, name: &str) -> String {
-        stack_scope::qualified(stack.filter(|_| self.has_owners), name)
     }
 
     fn exists(&self, kind: Kind, name: &str) -> bool {

@@ -10,7 +10,6 @@ use api_types::backup::{
 use api_types::conditions::{ConditionKind, HealthCondition};
 use api_types::header::WriteHeader;
 use base::error::{Code, Error};
-use base::feature_level;
 use cluster_types::backup_schedule::CREDENTIALS_SECRET;
 use manager_api::backup::StorageCheck;
 use secrets::Plaintext;
@@ -39,7 +38,6 @@ pub(crate) async fn set(call: ApiRequest) -> Result<WriteHeader, Error> {
         return Err(invalid("the variables of the storage exceed 16 KiB"));
     }
     let (cluster, handle) = (call.newest_cluster().await?, &call.api.handle);
-    check_level(&call)?;
     // Also without secrets: the first one would make all later backups fail.
     if cluster.backup.recovery_key.is_none() && !schedule.without_secrets {
         let message =
@@ -118,10 +116,6 @@ pub(crate) async fn lock(
     call: ApiRequest,
     request: BackupLockRequest,
 ) -> Result<BackupLockAnswer, Error> {
-    // Manual backups must work before an upgrade and with a full log. No scheduled one runs then.
-    if check_level(&call).is_err() {
-        return Ok(BackupLockAnswer { accepted: true });
-    }
     let change = BackupChange::Lock {
         holder: request.holder,
         step: request.step,
@@ -129,6 +123,7 @@ pub(crate) async fn lock(
     };
     let accepted = match commit(&call, change).await {
         Ok(_) => true,
+        // Manual backups must work with a full log. No scheduled one runs then.
         Err(error) if error.code == Code::ReadOnly => true,
         Err(error) if error.code == Code::Conflict => false,
         Err(error) => return Err(error),
@@ -162,16 +157,7 @@ pub(crate) fn conditions(cluster: &ClusterState, now_ms: u64) -> Vec<HealthCondi
 }
 
 async fn commit(call: &ApiRequest, change: BackupChange) -> Result<WriteHeader, Error> {
-    check_level(call)?;
     call.commit(ControlCommand::from(change)).await
-}
-
-fn check_level(call: &ApiRequest) -> Result<(), Error> {
-    if call.api.handle.status().feature_level >= feature_level::V0_2 {
-        return Ok(());
-    }
-    let error = Error::new(Code::Conflict, "scheduled backups need feature level 2");
-    Err(error.hint("install the new version on all nodes, then run `seaworthy cluster upgrade`"))
 }
 
 #[cfg(test)]

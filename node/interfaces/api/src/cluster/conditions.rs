@@ -198,9 +198,7 @@ pub(crate) fn of_manager(api: &Api) -> Vec<HealthCondition> {
     if let Some(message) = lock(&api.webhooks).problem.clone() {
         add(Kind::WebhookFails, message);
     }
-    // A manager of 0.1 cannot parse a response with this kind.
-    if status.feature_level >= base::feature_level::V0_2
-        && let Some((place, found_at)) = observed(api).corruption
+    if let Some((place, found_at)) = observed(api).corruption
         && api.clock.now().since(found_at) < CORRUPTION_SHOWN
     {
         add(
@@ -349,11 +347,9 @@ fn of_all_but_task_counts(
         cluster,
         api.clock.wall_ms(),
     ));
-    if crash_loops::are_reported(api) {
-        found.extend(crash_loops::of_services(cluster, api.handle.log_time_ms()));
-        found.extend(exits::conditions(&cluster.fleet.view));
-        found.extend(of_colocated_replicas(&cluster.fleet));
-    }
+    found.extend(crash_loops::of_services(cluster, api.handle.log_time_ms()));
+    found.extend(exits::conditions(&cluster.fleet.view));
+    found.extend(of_colocated_replicas(&cluster.fleet));
     for (service, copies) in scheduler::standby::under_replicated_uploads(&cluster.fleet.view) {
         let name = &service.current.spec.name;
         found.push(Kind::ImageCopiesMissing.of(name, format!("service {name} has {copies}")));

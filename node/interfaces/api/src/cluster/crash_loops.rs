@@ -16,15 +16,9 @@ use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 use worker_protocol::report::Exit;
 
-/// A manager of version 0.1 cannot parse these conditions, and would call their sender unreachable.
-pub(crate) fn are_reported(api: &Api) -> bool {
-    api.handle.subscribe_status().borrow().feature_level >= base::feature_level::V0_2
-}
-
 pub(crate) fn of_manager(api: &Api) -> Option<CrashLoop> {
     let uptime = api.clock.now().since(api.started_at);
     CrashLoop::detect(&api.process.crashes_ms, uptime.as_millis() as u64)
-        .filter(|_| are_reported(api))
 }
 
 /// Workers that register again and again, but do not live long enough to say why.

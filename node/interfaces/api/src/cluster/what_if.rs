@@ -55,7 +55,6 @@ async fn compute<T: Send + 'static>(
         managers: managers(&api.handle.status()),
         calls,
         down_after_ms: api.options.worker_down.as_millis() as u64,
-        replaces_early: api.handle.status().feature_level >= base::feature_level::V0_2,
         now_ms: api.clock.wall_ms().max(cluster.newest_ms()),
     };
     let thread = api.diagnostics.io_threads.open("what-if");

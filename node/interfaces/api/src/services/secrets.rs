@@ -2,7 +2,7 @@
 //! one.
 
 use crate::access::handle_for;
-use crate::access::stacks::{Visibility, has_owners};
+use crate::access::stacks::Visibility;
 use crate::keys::responses::write_header;
 use crate::server::lists::page;
 use crate::server::request::{ApiRequest, invalid, not_found};
@@ -23,9 +23,6 @@ use zeroize::Zeroizing;
 
 pub(crate) async fn create(call: ApiRequest) -> Result<SecretWritten, Error> {
     let SecretRequest { name, value, stack } = body(&call)?;
-    // So that `apply` works during an upgrade, whose end records the owners of its uploads.
-    let stack =
-        stack.filter(|stack| has_owners(&call) || service::stack_of_upload(&name) != Some(stack));
     put(&call, stack.as_deref(), name, value, true).await
 }
 

@@ -225,8 +225,6 @@ pub(crate) async fn worker_conditions(api: &Api, cluster: &ClusterState) -> Vec<
             crash_loop,
         } = health.unwrap_or_default();
         let disk = disk.map(|why| (ConditionKind::WorkerDiskFull, why));
-        // Managers of 0.1 do not know its kind, so until the upgrade it counts as a port.
-        let network = network.filter(|_| crash_loops::are_reported(api));
         let port = unpublished
             .into_iter()
             .find(|why| Some(why) != network.as_ref());
@@ -246,9 +244,6 @@ pub(crate) async fn worker_conditions(api: &Api, cluster: &ClusterState) -> Vec<
         &responsive,
         api.handle.log_time_ms(),
     ));
-    if !crash_loops::are_reported(api) {
-        found.retain(|condition| condition.kind != ConditionKind::WorkerCrashLoop);
-    }
     found.sort_by(|a, b| a.object.cmp(&b.object));
     found
 }

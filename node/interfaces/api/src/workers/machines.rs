@@ -13,7 +13,6 @@ use api_types::machines::{AgentAction, MachineStatus, SyncAnswer, SyncRequest};
 use api_types::operations::Id;
 use api_types::params::{FORCE, LOSE_RECORDS, NODE};
 use base::error::{Code, Error};
-use base::feature_level;
 use base::types::{NodeId, Role};
 use cluster_types::machine::{MachineChange, MachineUpdate};
 use identity::Needed;
@@ -122,10 +121,6 @@ impl<'a> Target<'a> {
     async fn of_agent(call: &'a ApiRequest, body: &SyncRequest) -> Result<Self, Error> {
         let cluster = call.newest_cluster().await?;
         let (status, id) = (call.api.handle.status(), body.worker);
-        if status.feature_level < feature_level::V0_2 {
-            let message = "the upgrade of the cluster is not finished";
-            return Err(conflict(message, "run `seaworthy cluster upgrade`"));
-        }
         let (view, details) = (&cluster.fleet.view, cluster.fleet.worker_details.get(&id));
         let known = match (view.workers.get(&id).zip(details), view.removed.get(&id)) {
             (Some((worker, details)), _) => Some((worker.name.clone(), details.incarnation)),

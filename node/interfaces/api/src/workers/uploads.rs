@@ -1,7 +1,6 @@
 //! Uploaded images. A manager only relays: one worker gets the layers that it lacks from the
 //! client, and the others fetch them from that one.
 
-use crate::access::stacks::has_owners;
 use crate::server::request::ApiRequest;
 use crate::services::logs::{Clusters, WorkerRequest, ask, ask_json};
 use crate::workers::nodes;
@@ -229,10 +228,6 @@ fn reference(call: &ApiRequest) -> Result<String, Error> {
     if !service::uploaded::is_valid(&image) {
         let message = "an uploaded image is named seaworthy.local/STACK/NAME@sha256:DIGEST";
         return Err(Error::new(Code::InvalidArgument, message));
-    }
-    if !has_owners(call) {
-        let error = Error::new(Code::Conflict, "uploaded images need feature level 2");
-        return Err(error.hint("finish the upgrade: seaworthy cluster upgrade"));
     }
     Ok(image)
 }

@@ -18,8 +18,7 @@ use api_types::access::{
 };
 use api_types::operations::{
     CreateApiKey, IssueCertificate, IssueSignedToken, ListApiKeys, ListTokens, RevokeApiKey,
-    RotateApiKey, RotateKeys, SetAuth, SetReadOnly, ShowAuth, ShowBackupSettings, ShowCluster,
-    ShowReadOnly,
+    RotateApiKey, RotateKeys, SetAuth, SetReadOnly, ShowAuth, ShowBackupSettings, ShowReadOnly,
 };
 use api_types::params::API_KEY;
 use client::remote::Remote;
@@ -306,15 +305,8 @@ pub(crate) async fn rotate_keys(finish: bool, remote: &Remote) -> Result<Command
         "certificates of the previous CA are now rejected\n".to_owned()
     } else {
         let (answer, _) = remote.call(Call::<ShowAuth>::new()).await?;
-        let (cluster, _) = remote.call(Call::<ShowCluster>::new()).await?;
         match answer.authority {
             None => "key replaced\n".to_owned(),
-            Some(authority) if cluster.feature_level < base::feature_level::V0_2 => format!(
-                "keys replaced, but the old CA and its join tokens stay valid at feature level 1\n\
-                 1. update all clients and contexts: export SEAWORTHY_AUTHORITY={authority}\n\
-                 2. with another site, run `seaworthy site pair` again\n\
-                 3. run `seaworthy cluster rotate-keys --finish`\n"
-            ),
             Some(authority) => format!(
                 "keys replaced; existing join tokens expire when all nodes have new \
                  certificates\nUse the new CA from now on:\n  export \

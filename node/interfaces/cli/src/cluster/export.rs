@@ -8,7 +8,7 @@ use api_types::brokers::BrokerInfo;
 use api_types::nodes::NodeInfo;
 use api_types::operations::{
     ListBrokers, ListFloatingIps, ListNodes, ListServices, ListTasks, ListTopics, ListVolumes,
-    ShowAuth, ShowCluster, ShowStats, ShowTopic, ShowTraffic,
+    ShowAuth, ShowStats, ShowTopic, ShowTraffic,
 };
 use api_types::params::TOPIC;
 use api_types::services::{ServiceInfo, TaskInfo};
@@ -46,10 +46,8 @@ pub(crate) async fn run(remote: &Remote, context: &Context) -> Result<CommandOut
     if !brokers.is_empty() {
         add_topics(&mut blueprint, &names, remote).await?;
     }
-    let addresses = match remote.call(Call::<ListFloatingIps>::new()).await {
-        Err(error) if Exit::of(&error) == Exit::NotFound => Vec::new(), // Version 0.1.
-        answer => answer?.0.floating_ips,
-    };
+    let (listed, _) = remote.call(Call::<ListFloatingIps>::new()).await?;
+    let addresses = listed.floating_ips;
     // One that cannot move is no better than the address of its machine.
     let movable = addresses.into_iter().filter(|ip| ip.candidates.len() > 1);
     blueprint.settings.floating_ip = movable
@@ -97,18 +95,13 @@ pub(crate) async fn run(remote: &Remote, context: &Context) -> Result<CommandOut
     Ok(CommandOutput::new(json!({ "toml": text }), text))
 }
 
-/// A rehearsed cluster has all its machines, the newest feature level and authentication. If this
-/// one lacks any of that, its results are unknown.
+/// A rehearsed cluster has all its machines, and authentication. If this one lacks either, its
+/// results are unknown.
 async fn add_gaps(
     blueprint: &mut Blueprint,
     nodes: &[NodeInfo],
     remote: &Remote,
 ) -> Result<(), Error> {
-    let level = remote
-        .call(Call::<ShowCluster>::new())
-        .await?
-        .0
-        .feature_level;
     let auth = remote.call(Call::<ShowAuth>::new()).await?.0.mode;
     let down = nodes
         .iter()
@@ -121,10 +114,6 @@ async fn add_gaps(
     }));
     for service in &mut blueprint.services {
         service.gaps.extend(down.iter().cloned());
-        if level < base::feature_level::V0_2 {
-            let gap = "Failover is slower than rehearsed until `seaworthy cluster upgrade`.";
-            service.gaps.push(gap.to_owned());
-        }
         if auth == access::AuthMode::Off && !service.is_process {
             let gap = "Without authentication, the cluster does not have the relays that the rehearsal \
              assumes.";

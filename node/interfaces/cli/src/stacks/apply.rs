@@ -20,9 +20,9 @@ use api_types::Call;
 use api_types::changes::{Change, ChangesRequest};
 use api_types::operations::{
     CheckChanges, CreateSecret, CreateService, ListServices, PlanService, PutService,
-    RestartService, ShowCluster, ShowSecret, ShowVolume,
+    RestartService, ShowSecret, ShowVolume,
 };
-use api_types::params::{IF_MATCH, LINEARIZABLE, SECRET, VOLUME};
+use api_types::params::{IF_MATCH, SECRET, VOLUME};
 use api_types::secrets::SecretRequest;
 use api_types::services::ServiceInfo;
 use api_types::volumes::VolumeInfo;
@@ -35,7 +35,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use rt::Instant;
 use serde_json::{Value, json};
 use service::Spec;
-use service::spec::{Mode, PortMode};
+use service::spec::Mode;
 use service::status::Phase;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -212,7 +212,7 @@ impl Run<'_> {
         };
         Box::pin(images.resolve(specs)).await?;
         // Only now are all volumes known, and they decide which services are peers.
-        self.follow_feature_level(specs).await?;
+        self.link(specs);
         if !self.stack.builds.is_empty() {
             self.deadline = self.remote.clock.now().plus(self.options.wait_timeout);
         }
@@ -256,20 +256,13 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Until a cluster of version 0.1 is upgraded, a Compose file means what it meant there.
-    async fn follow_feature_level(&self, specs: &mut [Spec]) -> Result<(), Error> {
+    /// Sets the fields that depend on the other services of the stack.
+    fn link(&self, specs: &mut [Spec]) {
         if self.stack.name.is_empty() {
-            return Ok(());
+            return;
         }
-        let call = Call::<ShowCluster>::new().with(&LINEARIZABLE, true);
-        let is_upgraded = match self.remote.call(call).await {
-            // A key for one stack may not read the cluster.
-            Err(Error::Remote(error)) if error.code == Code::Forbidden => true,
-            result => result?.0.feature_level >= base::feature_level::V0_2,
-        };
-        if is_upgraded {
-            self.stack.link(specs);
-        }
+
+        self.stack.link(specs);
         for spec in specs {
             // It has been placed, so a change to a later service is no reason to update it.
             if let Some(old) = self.existing.iter().find(|old| old.name == spec.name)
@@ -280,14 +273,8 @@ impl Run<'_> {
                     .clone_from(&old.spec.placement.upcoming);
             }
             spec.update.start_first_on_shutdown =
-                is_upgraded && self.stack.without_update_order.contains(&spec.name);
-            for port in &mut spec.ports {
-                if port.mode == PortMode::Ipv4 && !is_upgraded {
-                    port.mode = PortMode::Ingress;
-                }
-            }
+                self.stack.without_update_order.contains(&spec.name);
         }
-        Ok(())
     }
 
     /// Reads the services that exist. One of another owner is never replaced.
@@ -494,14 +481,8 @@ impl Run<'_> {
             return Ok(());
         }
         let call = Call::<CheckChanges>::new().body(&ChangesRequest { changes });
-        match self.remote.send(call).await {
-            Ok(_) => Ok(()),
-            Err(error) if error.code == Code::NotFound => {
-                let hint = "nothing was changed; run it again, with the CLI of version 0.1 if managers still run that";
-                Err(error.hint(hint).into())
-            }
-            Err(error) => Err(error.into()),
-        }
+        self.remote.send(call).await?;
+        Ok(())
     }
 
     async fn execute(&mut self, step: &Step<'_>) -> Result<(), Error> {

@@ -7,12 +7,9 @@ use crate::{CommandOutput, Context, Error};
 use api_types::Call;
 use api_types::machines::{MachineChange, MachineStatus};
 use api_types::nodes::NodeInfo;
-use api_types::operations::{
-    DemoteMachine, ListNodes, PromoteMachine, RemoveMachine, RemoveNode, ShowCluster,
-};
+use api_types::operations::{DemoteMachine, ListNodes, PromoteMachine, RemoveMachine, RemoveNode};
 use api_types::params::{FORCE, LOSE_RECORDS, NODE};
 use base::error::{self, Code};
-use base::feature_level;
 use client::remote::Remote;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -141,8 +138,7 @@ impl Request<'_> {
     ) -> Result<CommandOutput, Error> {
         let (name, nodes) = (self.name.as_str(), self.nodes().await?);
         let roles = Roles::of(&nodes, name);
-        let is_whole =
-            roles.machine().is_some() || roles.manager.is_some() && self.is_upgraded().await?;
+        let is_whole = roles.machine().is_some() || roles.manager.is_some();
         let mut output = if is_whole {
             let call = Call::<RemoveMachine>::new().with(&NODE, name);
             let call = call.with(&FORCE, force).with(&LOSE_RECORDS, lose_records);
@@ -151,10 +147,7 @@ impl Request<'_> {
         } else {
             let call = Call::<RemoveNode>::new().with(&NODE, name);
             let json = self.remote.send(call.with(&FORCE, force)).await?;
-            let next = match roles.manager {
-                Some(_) => format!("for its manager, run: seaworthy cluster members remove {name}"),
-                None => "to let it rejoin, create a new token: seaworthy cluster token".to_owned(),
-            };
+            let next = "to let it rejoin, create a new token: seaworthy cluster token";
             CommandOutput::new(json, format!("node {name} removed; {next}\n"))
         };
         if force {
@@ -247,10 +240,5 @@ impl Request<'_> {
         let addresses = Vec::from_iter(managers.map(|node| node.address.clone()));
         self.remote.set_fallbacks(&addresses);
         Ok(answer.nodes)
-    }
-
-    async fn is_upgraded(&self) -> Result<bool, Error> {
-        let (cluster, _) = self.remote.call(Call::<ShowCluster>::new()).await?;
-        Ok(cluster.feature_level >= feature_level::V0_2)
     }
 }

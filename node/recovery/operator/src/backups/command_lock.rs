@@ -5,7 +5,6 @@ use crate::local;
 use api_types::Call;
 use api_types::backup::BackupLockRequest;
 use api_types::operations::LockBackupCommands;
-use base::error::Code;
 use client::remote::{Error, Remote};
 use cluster_types::backup_schedule::{LOCK_TTL_MS, LockStep};
 use std::convert::Infallible;
@@ -61,15 +60,8 @@ impl CommandLock<'_> {
             holder: self.holder,
             step,
         };
-        match self
-            .remote
-            .call(Call::<LockBackupCommands>::new().body(&request))
-            .await
-        {
-            Ok((answer, _)) => Ok(answer.accepted),
-            // A manager of 0.1 has neither the lock nor a schedule.
-            Err(Error::Remote(error)) if error.code == Code::NotFound => Ok(true),
-            Err(error) => Err(error),
-        }
+        let call = Call::<LockBackupCommands>::new().body(&request);
+        let (answer, _) = self.remote.call(call).await?;
+        Ok(answer.accepted)
     }
 }

@@ -5,6 +5,7 @@
 
 use super::{Dirs, Step};
 use base::disk_error::is_unreadable;
+use base::feature_level;
 use base::format_version::refusal;
 use base::types::{ClusterId, Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
@@ -87,7 +88,7 @@ impl IdentityFile {
             state: DirState::New,
             unusable_log: None,
             groups_logs: Vec::new(),
-            feature_level: 1,
+            feature_level: feature_level::MIN,
         }
     }
 
@@ -98,11 +99,14 @@ impl IdentityFile {
         incarnation: Incarnation,
         state: DirState,
     ) -> Self {
+        let before = before.unwrap_or_else(|| IdentityFile::fresh(name, incarnation));
         IdentityFile {
             name: name.to_owned(),
             incarnation,
             state,
-            ..before.unwrap_or_else(|| IdentityFile::fresh(name, incarnation))
+            // A member that has no state yet must not be refused at its next start.
+            feature_level: before.feature_level.max(feature_level::MIN),
+            ..before
         }
     }
 

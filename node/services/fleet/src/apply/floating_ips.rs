@@ -222,7 +222,6 @@ impl Fleet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use base::records::JsonCommand;
     use scheduler::model::{Status, Worker};
 
     const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 100));
@@ -297,16 +296,6 @@ mod tests {
         for mut fleet in [used, restored, standby] {
             report(&mut fleet, 1, AddressStatus::Holding);
             assert_eq!(fleet.enabled_floating_ips().count(), 0);
-        }
-    }
-
-    #[test]
-    fn the_commands_need_the_second_feature_level() {
-        for command in [ADD, Command::FloatingIpRemove { address: ADDRESS }] {
-            assert_eq!(
-                Command::feature_level(&command.to_json()),
-                base::feature_level::V0_2
-            );
         }
     }
 }

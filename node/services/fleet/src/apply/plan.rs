@@ -390,7 +390,7 @@ impl Fleet {
         let before = service.rollout;
         // The scheduler never changes a paused ramp or resumes a rollout, so this change was
         // planned before the pause and must not undo it. Version 0.1 did let it resume the rollout,
-        // and below feature level 0.2 all replicas must still behave alike.
+        // and its entries must have the same effect when they are applied again.
         let keeps_pause = service.ramp().is_some()
             || rollout.phase == Phase::Running && at.feature_level >= base::feature_level::V0_2;
         if before == rollout || before.phase == Phase::Paused && keeps_pause {

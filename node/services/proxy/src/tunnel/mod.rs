@@ -6,8 +6,8 @@
 //!
 //! A tunnel carries one connection at a time, so it needs no flow control of its own, and a stalled
 //! connection delays no other. After an orderly end (`stream`) it waits for the next one (`idle`).
-//! Tunnels for UDP, without TLS, through a relay, or to version 0.1 have no frames, and are used
-//! once. `incoming` is the server's end, and `trust` closes the tunnels of removed workers.
+//! Tunnels for UDP, without TLS or through a relay have no frames, and are used once. `incoming`
+//! is the server's end, and `trust` closes the tunnels of removed workers.
 //!
 //! Certificates may be out of date: only managers renew them, and calls must go on without those.
 
@@ -39,9 +39,9 @@ use zeroize::Zeroize;
 /// The first byte of a request: the number of the protocol in IP.
 const TCP: u8 = 6;
 const UDP: u8 = 17;
-/// TCP in frames. Only for servers that announce [`REUSE`].
+/// TCP in frames.
 const FRAMED_TCP: u8 = 0x80 | TCP;
-/// A protocol name for ALPN.
+/// A protocol name for ALPN. Callers of version 0.2 use frames only if the server announces it.
 const REUSE: &[u8] = b"seaworthy-tunnel/2";
 /// The responses.
 const OPEN: u8 = 0;
@@ -252,10 +252,8 @@ impl Tunnels {
             return Ok(plaintext(stream));
         }
         let (generation, expected) = (self.trust.generation(), Expected::Worker(remote.worker));
-        let connecting =
-            self.tls
-                .connect_offering(read_ahead(stream), expected, vec![REUSE.to_vec()]);
-        let connected = match Box::pin(connecting).await {
+        let connecting = self.tls.connect(read_ahead(stream), expected);
+        let (stream, peer) = match Box::pin(connecting).await {
             Ok(connected) => connected,
             // While a cluster moves to TLS, the other worker may get its certificate later.
             Err(_) if self.allows_plaintext() => {
@@ -264,8 +262,8 @@ impl Tunnels {
             }
             Err(error) => return Err(io::Error::other(error)),
         };
-        let tunnel = Tunnel::new(connected.stream, self.trust.revoked(Some(connected.peer)));
-        if connected.protocol.is_none() || path == Path::Relayed {
+        let tunnel = Tunnel::new(stream, self.trust.revoked(Some(peer)));
+        if path == Path::Relayed {
             return Ok(Dialed::SingleUse(tunnel));
         }
         Ok(Dialed::Reusable(Reusable {

@@ -309,10 +309,10 @@ fn a_member_that_lost_its_identity_file_misses_the_volume_of_its_partitions() {
 #[test]
 fn the_feature_level_outlives_the_data() {
     let mut dir = full_member(false);
-    host::datadir::level::record(&dir.dirs.store, 2).unwrap();
+    host::datadir::level::record(&dir.dirs.store, base::feature_level::MAX).unwrap();
     mark_log_unusable(&dir.dirs, &me(Incarnation(1)), "it lost entry 9").unwrap();
     dir.start_without_data();
-    assert_eq!(dir.note().feature_level, 2);
+    assert_eq!(dir.note().feature_level, base::feature_level::MAX);
 }
 
 #[test]

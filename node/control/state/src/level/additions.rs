@@ -1,0 +1,203 @@
+//! The one list of the commands and fields that need more than the lowest feature level.
+
+use crate::ClusterCommand;
+use crate::cluster::SiteChange;
+use crate::command::{Command, Op};
+use crate::site::{SiteCommand, SiteStep};
+use base::feature_level::V0_3;
+use service::Spec;
+
+/// Every command, field and enum variant that the log can contain only above
+/// [`base::feature_level::MIN`]. What is only inside such an addition needs no row of its own.
+///
+/// `cargo test -p ci` fails for one that is missing, and prints its name.
+pub const ADDITIONS: &[Addition] = &[Addition {
+    name: "state Command::next_level",
+    level: V0_3,
+    usage: Usage::Entry(|command| command.next_level),
+}];
+
+/// A command, field or enum variant that an older version cannot apply.
+pub struct Addition {
+    /// The crate, the type and the member, such as `service Container::dns`.
+    pub name: &'static str,
+    /// The lowest feature level that allows it.
+    pub level: u32,
+    pub usage: Usage,
+}
+
+/// Tells whether a log entry uses an addition. A field with its default value is not used.
+pub enum Usage {
+    /// For [`Command`] and its protobuf messages, such as those for keys.
+    Entry(fn(&Command) -> bool),
+    /// For the commands of services, topics, access and the cluster as a whole.
+    Cluster(fn(&ClusterCommand) -> bool),
+    Site(fn(&SiteChange) -> bool),
+    /// For a service's specification, in any command that carries one.
+    Spec(fn(&Spec) -> bool),
+}
+
+/// The feature level that `command` needs, if that is higher than `level`.
+pub(super) fn needed_above(level: u32, command: &Command, additions: &[Addition]) -> Option<u32> {
+    // At the newest level, which is the usual case, no command is decoded for this.
+    let mut later = additions.iter().filter(|row| row.level > level).peekable();
+    later.peek()?;
+
+    let decoded = Decoded::new(command);
+    let used = later.filter(|row| decoded.uses(&row.usage));
+    used.map(|row| row.level).max()
+}
+
+/// A command with its JSON parsed. Invalid JSON uses nothing: applying it reports the error.
+struct Decoded<'a> {
+    entry: &'a Command,
+    cluster: Option<ClusterCommand>,
+    site: Option<SiteChange>,
+}
+
+impl<'a> Decoded<'a> {
+    fn new(entry: &'a Command) -> Self {
+        let cluster = match &entry.op {
+            Some(Op::Cluster(op)) => ClusterCommand::from_json(&op.json).ok(),
+            _ => None,
+        };
+        let site = match &entry.op {
+            Some(Op::Site(SiteCommand {
+                step: Some(SiteStep::Change(json)),
+                ..
+            })) => serde_json::from_slice(json).ok(),
+            _ => None,
+        };
+        Decoded {
+            entry,
+            cluster,
+            site,
+        }
+    }
+
+    fn uses(&self, usage: &Usage) -> bool {
+        match *usage {
+            Usage::Entry(is_used) => is_used(self.entry) || self.bundled().iter().any(is_used),
+            Usage::Cluster(is_used) => self.cluster.as_ref().is_some_and(is_used),
+            Usage::Site(is_used) => self.site.as_ref().is_some_and(is_used),
+            Usage::Spec(is_used) => self.spec().is_some_and(is_used),
+        }
+    }
+
+    fn bundled(&self) -> &[Command] {
+        match &self.entry.op {
+            Some(Op::Bundle(bundle)) => &bundle.commands,
+            _ => &[],
+        }
+    }
+
+    fn spec(&self) -> Option<&Spec> {
+        use fleet::Command::{ServiceCreate, ServicePut};
+
+        if let Some(SiteChange::PutService(spec)) = &self.site {
+            return Some(spec);
+        }
+        match self.cluster.as_ref()? {
+            ClusterCommand::Fleet(ServiceCreate { spec } | ServicePut { spec, .. }) => Some(spec),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Bundle, ClusterOp};
+    use base::feature_level::{MAX, MIN};
+    use base::records::JsonCommand;
+
+    fn entry(op: Op) -> Command {
+        Command {
+            op: Some(op),
+            ..Command::default()
+        }
+    }
+
+    fn of_fleet(command: &fleet::Command) -> Command {
+        let json = command.to_json();
+        entry(Op::Cluster(ClusterOp { json }))
+    }
+
+    fn of_site(change: SiteChange) -> Command {
+        entry(Op::Site(SiteCommand {
+            step: Some(change.into()),
+            ..SiteCommand::default()
+        }))
+    }
+
+    /// Whether `command` has to wait for an upgrade, if `usage` describes the only addition.
+    fn waits(usage: Usage, command: &Command) -> bool {
+        let additions = [Addition {
+            name: "",
+            level: MAX,
+            usage,
+        }];
+        assert_eq!(needed_above(MAX, command, &additions), None);
+        needed_above(MIN, command, &additions) == Some(MAX)
+    }
+
+    #[test]
+    fn a_field_of_a_service_is_found_in_every_command_that_carries_it() {
+        for restarts in [0, 1] {
+            let mut spec = Spec::new("web", &["true"]);
+            spec.restarts = restarts;
+            let commands = [
+                of_fleet(&fleet::Command::ServiceCreate { spec: spec.clone() }),
+                of_fleet(&fleet::Command::ServicePut {
+                    spec: spec.clone(),
+                    condition: Default::default(),
+                }),
+                of_site(SiteChange::PutService(Box::new(spec))),
+            ];
+
+            for command in &commands {
+                let usage = Usage::Spec(|spec| spec.restarts > 0);
+                assert_eq!(waits(usage, command), restarts > 0, "{command:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_listed_command_needs_the_level() {
+        let name = "web".to_owned();
+        let commands = [
+            of_fleet(&fleet::Command::ServiceRebalance { name: name.clone() }),
+            of_fleet(&fleet::Command::ServiceRollBack { name: name.clone() }),
+            of_site(SiteChange::RemoveService(name.clone())),
+            of_site(SiteChange::RemoveSecret(name)),
+        ];
+
+        let is_rebalance = |command: &ClusterCommand| {
+            use fleet::Command::ServiceRebalance;
+            matches!(command, ClusterCommand::Fleet(ServiceRebalance { .. }))
+        };
+        let is_removal = |change: &SiteChange| matches!(change, SiteChange::RemoveService(_));
+        for (index, command) in commands.iter().enumerate() {
+            assert_eq!(waits(Usage::Cluster(is_rebalance), command), index == 0);
+            assert_eq!(waits(Usage::Site(is_removal), command), index == 2);
+        }
+    }
+
+    #[test]
+    fn a_bundle_needs_the_level_of_its_commands() {
+        let newer = Command {
+            next_level: true,
+            ..Command::default()
+        };
+        let commands = vec![Command::default(), newer];
+        let bundle = entry(Op::Bundle(Bundle { commands }));
+        assert!(waits(Usage::Entry(|command| command.next_level), &bundle));
+    }
+
+    #[test]
+    fn every_addition_has_a_level_that_an_upgrade_reaches() {
+        for row in ADDITIONS {
+            assert!((MIN + 1..=MAX).contains(&row.level), "{}", row.name);
+        }
+    }
+}
