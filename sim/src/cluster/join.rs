@@ -152,7 +152,7 @@ async fn wait_for_vote(cluster: &Cluster, name: &str) {
     let end = cluster.recorder.now() + JOIN_TIMEOUT;
     while cluster.recorder.now() < end {
         // Asks the leader: a new node does not know the roles before it has the state.
-        let leader = cluster.leader().and_then(|name| cluster.handle(&name));
+        let leader = cluster.leader_handle();
         let votes = leader.is_some_and(|leader| {
             let members = leader.status().members;
             let mut voters = members.iter().filter(|member| member.role != Role::Learner);
@@ -272,7 +272,7 @@ pub async fn remove_running(cluster: &Cluster, name: &str, exit: Option<u8>) {
 
 /// If the leader does not reach `name`, an operator takes it for dead and removes it.
 pub async fn remove_cut_off(cluster: &Cluster, name: &str) {
-    let leader = cluster.leader().and_then(|name| cluster.handle(&name));
+    let leader = cluster.leader_handle();
     let both = leader.zip(cluster.handle(name));
     if both.is_none_or(|(leader, other)| leader.status().is_connected(other.status().id)) {
         return;

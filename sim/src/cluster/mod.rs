@@ -29,6 +29,7 @@ use crate::oracle::frames;
 use crate::oracle::idle::Resources;
 use crate::oracle::webhooks::Receiver;
 use crate::planted::{BugInjector, MachineBug, SharedExecutor};
+use crate::run::endpoints;
 use crate::run::plan::Plan;
 use crate::trace::timeline::State;
 use crate::trace::{Level, Recorder};
@@ -38,9 +39,10 @@ use crate::workers::process_log::ProcessLog;
 use crate::workers::worker::WorkerProcess;
 use base::config::{Config, TokenText};
 use base::types::Role;
+use client::{Client, Options};
 use madsim::runtime::{Handle, NodeHandle};
 use manager_api::{Condition, Status};
-use rt::Env;
+use rt::{Env, TaskGroup};
 use scenarios::Crash;
 use simdisk::CrashMode;
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,7 +85,7 @@ pub struct Cluster {
     /// The versions of the managers.
     pub levels: Levels,
     pub access: Access,
-    /// Its standby, and the cluster that was restored from its backups.
+    /// Its other sites, and the cluster that was restored from its backups.
     pub(crate) copies: Arc<Mutex<Vec<Cluster>>>,
     pub(crate) resources: Resources,
     pub(crate) bucket: crate::recovery::schedule::Bucket,
@@ -139,6 +141,15 @@ impl Cluster {
             cluster.start_manager(name, config(plan, name, &names), plan.knobs.clone());
         }
         cluster
+    }
+
+    /// Starts another cluster in the same world. It has its own recorder, because the Raft checkers
+    /// must see one cluster. [`Cluster::stop_all`] ends it, and takes over its failures.
+    pub(crate) fn start_copy(&self, plan: &Plan, prefix: &str) -> Self {
+        let recorder = self.recorder.for_other_cluster();
+        let copy = Cluster::start(plan, prefix, self.world.clone(), recorder);
+        locked(&self.copies).push(copy.clone());
+        copy
     }
 
     /// Creates host and disk of a manager.
@@ -474,10 +485,19 @@ impl Cluster {
             .map(|(name, _)| name)
     }
 
+    pub(crate) fn leader_handle(&self) -> Option<manager_api::Handle> {
+        self.handle(&self.leader()?)
+    }
+
+    /// A client of all managers, on `host`.
+    pub(crate) fn client(&self, host: &str, tasks: &TaskGroup, options: Options) -> Client {
+        let env = self.world.env(host, operator::NoJournal);
+        Client::with_options(&env, tasks, endpoints(&self.manager_names()), options)
+    }
+
     /// Whether the leader has admitted a manager by its token that is not a member yet.
     pub fn is_manager_joining(&self) -> bool {
-        let handle = self.leader().and_then(|name| self.handle(&name));
-        handle.is_some_and(|handle| {
+        self.leader_handle().is_some_and(|handle| {
             let (state, status) = (handle.cluster(), handle.status());
             let is_in = |name: &String| {
                 status

@@ -167,6 +167,31 @@ impl Cluster {
         }
     }
 
+    /// Cuts the power of a machine, which loses everything that it has not synced.
+    pub(crate) async fn lose_power(&self, name: &str) {
+        self.end_process(name, Crash::PowerLoss, CrashMode::LoseAll)
+            .await;
+    }
+
+    pub(crate) async fn power_off_managers(&self) {
+        for name in self.manager_names() {
+            self.lose_power(&name).await;
+        }
+    }
+
+    pub(crate) async fn power_off_leader(&self) {
+        if let Some(name) = self.leader() {
+            self.lose_power(&name).await;
+        }
+    }
+
+    /// Starts the managers that were ended.
+    pub(crate) fn start_managers(&self) {
+        for name in self.manager_names() {
+            self.start_process(&name);
+        }
+    }
+
     /// Puts a process that has just started under the supervisor.
     pub(super) fn enable(&self, process: ProcessName, mut slot: NodeProcess) {
         if let Some(earlier) = locked(&self.disabled).remove(&process) {

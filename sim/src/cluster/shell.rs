@@ -4,6 +4,7 @@ use super::Cluster;
 use super::operator::{HOST, NoJournal, OutputBuffer};
 use crate::env::world::SimWorld;
 use crate::run::endpoints;
+use base::types::{Index, NodeId};
 use cli::backups::restore::{failed, recovered, recovery_options, restored};
 use cli::{CommandOutput, Error, Exit, HostCommand};
 use rt::storage::Storage;
@@ -11,6 +12,7 @@ use rt::{Env, TaskGroup};
 use scenarios::{Failure, failure};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
 
@@ -23,6 +25,8 @@ pub(crate) const TERMINATED: u8 = 128 + 15;
 
 /// The result of a command.
 pub(crate) struct Printed {
+    /// The arguments of the command.
+    line: String,
     pub(crate) exit: u8,
     pub(crate) text: String,
     /// The result of a restore or a recovery; or the files that the command has written, by name.
@@ -30,6 +34,40 @@ pub(crate) struct Printed {
 }
 
 impl Printed {
+    /// An error unless the command has succeeded.
+    pub(crate) fn into_success(self) -> Result<Self, Failure> {
+        match self.exit {
+            0 => Ok(self),
+            _ => Err(failure!("{self}")),
+        }
+    }
+
+    /// An error unless the command has failed, and has printed `reason`.
+    pub(crate) fn into_refusal(self, reason: &str) -> Result<Self, Failure> {
+        if self.exit != 0 && self.text.contains(reason) {
+            return Ok(self);
+        }
+        Err(failure!(
+            UnsafeSteps,
+            "step_not_refused: expected an error with `{reason}`, but {self}"
+        ))
+    }
+
+    /// Tells the Raft checker of `cluster` that this restore or recovery has created it. Returns
+    /// the last entry that it has of the old cluster.
+    pub(crate) fn record_new_cluster(&self, cluster: &Cluster) -> Result<u64, Failure> {
+        let created = self.json.get("created").unwrap_or(&self.json);
+        let number = |path: &str| {
+            let number = created.pointer(path).and_then(Value::as_u64);
+            number.ok_or_else(|| failure!("`{}` prints no {path}: {created}", self.line))
+        };
+
+        let index = Index(number("/index")?);
+        let voter = NodeId(number("/members/0/id")?);
+        cluster.recorder.restored(index, voter);
+        number("/restored_from/index")
+    }
+
     /// The number that follows `words` in the text.
     pub(crate) fn number_after(&self, words: &str) -> Result<u64, Failure> {
         let rest = self.text.split_once(words).map_or("", |(_, rest)| rest);
@@ -38,6 +76,17 @@ impl Printed {
             .next();
         let number = digits.and_then(|digits| digits.parse().ok());
         number.ok_or_else(|| failure!("no number follows `{words}` in: {}", self.text))
+    }
+}
+
+impl fmt::Display for Printed {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = self.text.trim().replace('\n', " ");
+        write!(
+            formatter,
+            "`{}` exits with {}: {text}",
+            self.line, self.exit
+        )
     }
 }
 
@@ -117,8 +166,13 @@ impl Shell {
             () = stop => TERMINATED,
         };
         context.tasks.stop().await;
-        let (text, json) = (terminal.text.text(), terminal.json().take());
-        Printed { exit, text, json }
+        let json = terminal.json().take();
+        Printed {
+            line: line.to_owned(),
+            exit,
+            text: terminal.text.text(),
+            json,
+        }
     }
 
     fn context(&self, terminal: Terminal) -> cli::Context {

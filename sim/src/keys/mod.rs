@@ -138,8 +138,7 @@ impl Keys {
 }
 
 fn leader(cluster: &Cluster) -> Result<Handle, Failure> {
-    let leader = cluster.leader().and_then(|name| cluster.handle(&name));
-    Ok(leader.ok_or("no leader at the end")?)
+    Ok(cluster.leader_handle().ok_or("no leader at the end")?)
 }
 
 async fn leases(cluster: &Cluster) -> Result<Vec<i64>, Failure> {

@@ -200,7 +200,7 @@ impl Workload for Health {
 
 /// Whether the scenario leaves something broken for good, and this condition says so.
 fn is_lasting(cluster: &Cluster, condition: &HealthCondition) -> bool {
-    let Some(state) = cluster.leader().and_then(|name| cluster.handle(&name)) else {
+    let Some(state) = cluster.leader_handle() else {
         return false;
     };
     let (members, state) = (state.status().members, state.cluster());

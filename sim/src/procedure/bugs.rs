@@ -2,8 +2,10 @@
 //! replaced by what the faulty code would leave. Without a bug, these functions do nothing.
 
 use super::{Run, files};
+use crate::cluster::shell::Printed;
+use crate::planted::PlantedBug;
+use crate::run::plan::Plan;
 use cli::HostCommand;
-use serde_json::Value;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProcedureBug {
@@ -19,33 +21,40 @@ pub(crate) enum ProcedureBug {
     RepairIgnoresLock,
 }
 
-pub(super) fn change_arguments(run: &Run, args: &mut Vec<String>) {
-    if run.bug == Some(ProcedureBug::NoGate) && args[1..] == ["cluster", "restart"] {
-        args.push("--force".to_owned());
-    }
-    if run.bug == Some(ProcedureBug::WithoutRecords) && args[1..3] == ["backup", "restore"] {
-        args.extend(["--exclude-topic", "replicated"].map(str::to_owned));
+impl ProcedureBug {
+    pub(super) fn of(plan: &Plan) -> Option<Self> {
+        plan.planted_bug.and_then(PlantedBug::of_procedure)
     }
 }
 
-pub(super) fn change_command(run: &Run, command: &mut HostCommand) {
-    match (run.bug, command) {
+pub(super) fn change_arguments(plan: &Plan, line: &str) -> String {
+    match ProcedureBug::of(plan) {
+        Some(ProcedureBug::NoGate) if line == "cluster restart" => format!("{line} --force"),
+        Some(ProcedureBug::WithoutRecords) if line.starts_with("backup restore ") => {
+            format!("{line} --exclude-topic replicated")
+        }
+        _ => line.to_owned(),
+    }
+}
+
+pub(super) fn change_command(plan: &Plan, command: &mut HostCommand) {
+    match (ProcedureBug::of(plan), command) {
         (Some(ProcedureBug::AdoptsAtOnce), HostCommand::Restore { adopt_workers, .. }) => {
             *adopt_workers = true;
         }
         (Some(ProcedureBug::NewestFiles), HostCommand::Recover { options, .. }) => {
-            options.accept_loss |= options.dirs.len() > run.cluster.plan.nodes as usize / 2;
+            options.accept_loss |= options.dirs.len() > plan.nodes as usize / 2;
             options.dirs.truncate(1);
         }
         _ => {}
     }
 }
 
-pub(super) fn change_result(run: &Run, text: &mut String, json: &Value) {
-    if run.bug == Some(ProcedureBug::LossAfterLastEntry)
-        && let Some(last) = json.pointer("/directories/0/last_index")
+pub(super) fn change_result(plan: &Plan, printed: &mut Printed) {
+    if ProcedureBug::of(plan) == Some(ProcedureBug::LossAfterLastEntry)
+        && let Some(last) = printed.json.pointer("/directories/0/last_index")
     {
-        *text = format!("Writes after entry {last} may be lost.\n{text}");
+        printed.text = format!("Writes after entry {last} may be lost.\n{}", printed.text);
     }
 }
 

@@ -3,7 +3,6 @@
 
 use super::Run;
 use super::checks::Promise;
-use crate::cluster::operator::NoJournal;
 use api_types::Call;
 use api_types::kv::PutAnswer;
 use api_types::operations::{PutKey, RevokeLease};
@@ -99,10 +98,7 @@ fn connect(run: &Run, host: &str, tasks: &TaskGroup) -> Client {
         sessions: false,
         ..run.cluster.access.client_options()
     };
-    let names = run.cluster.manager_names();
-    let endpoints = names.iter().map(|name| format!("{name}:8001")).collect();
-    let env = run.cluster.world.env(host, NoJournal);
-    Client::with_options(&env, tasks, endpoints, options)
+    run.cluster.client(host, tasks, options)
 }
 
 /// Uses the last claims that were promised, and the last one of all, in the new cluster.

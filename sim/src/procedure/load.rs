@@ -1,7 +1,8 @@
 //! The clients of a procedure. Each write creates a new key, so each one can be found later.
 
-use super::Run;
+use super::{Run, script};
 use crate::cluster::operator::NoJournal;
+use crate::run::endpoints;
 use client::{Client, Options, WriteOptions};
 use rt::TaskGroup;
 use scenarios::Failure;
@@ -63,11 +64,8 @@ impl Load {
     /// The longest time without an acknowledged write between two moments.
     pub(super) fn longest_pause(&self, from: Duration, to: Duration) -> Duration {
         let state = self.state();
-        let answers = state.writes.iter().map(|write| write.acknowledged);
-        let answers = answers.filter(|at| (from..to).contains(at));
-        let moments: Vec<Duration> = [from].into_iter().chain(answers).chain([to]).collect();
-        let pauses = moments.windows(2).map(|pair| pair[1] - pair[0]);
-        pauses.max().unwrap_or_default()
+        let acknowledged = state.writes.iter().map(|write| write.acknowledged);
+        script::longest_pause(acknowledged, from..to)
     }
 
     /// Returns when the last write has ended.
@@ -88,10 +86,9 @@ async fn write_repeatedly(run: Run, load: Load, host: String, managers: Vec<Stri
         follow_leader: managers == run.cluster.manager_names(),
         ..run.cluster.access.client_options()
     };
-    let endpoints = managers.iter().map(|name| format!("{name}:8001")).collect();
     let env = run.cluster.world.env(&host, NoJournal);
     let tasks = TaskGroup::default();
-    let client = Client::with_options(&env, &tasks, endpoints, options);
+    let client = Client::with_options(&env, &tasks, endpoints(&managers), options);
     for number in 1.. {
         run.pause(40..200).await;
         if load.state().is_stopped {

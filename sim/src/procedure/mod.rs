@@ -25,10 +25,8 @@ pub(crate) use checks::read_keys;
 
 use crate::cluster::Cluster;
 use crate::env::world::SimWorld;
-use crate::planted::PlantedBug;
 use crate::procedure::script::Script;
 use crate::run::ending::RECOVERY_MAX;
-use crate::run::finish_report;
 use crate::run::plan::Plan;
 use crate::run::report::Report;
 use crate::trace::{Recorder, micros};
@@ -61,7 +59,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Clone)]
 struct Run {
     script: Script,
-    cluster: Cluster,
     bug: Option<bugs::ProcedureBug>,
     state: Arc<Mutex<RunState>>,
 }
@@ -76,7 +73,6 @@ impl std::ops::Deref for Run {
 
 #[derive(Default)]
 struct RunState {
-    recovery_key: String,
     claims: Vec<holder::Claim>,
     /// Whether a command has begun to create a cluster.
     has_new_cluster: bool,
@@ -105,17 +101,13 @@ pub(crate) async fn simulate(plan: &Plan, world: SimWorld, recorder: Recorder) -
     let mut mounts = specs.flat_map(|spec| spec.volumes);
     plan.generated.replicated_volumes = mounts.any(|mount| mount.replicated);
     let run = Run {
-        script: Script::new("procedure", &plan, world.clone(), recorder.clone()),
-        cluster: Cluster::start(&plan, "n", world, recorder),
-        bug: plan.planted_bug.and_then(PlantedBug::of_procedure),
+        script: Script::new("procedure", Cluster::start(&plan, "n", world, recorder)),
+        bug: bugs::ProcedureBug::of(&plan),
         state: Arc::default(),
     };
     let clusters = std::slice::from_ref(&run.cluster);
     run.follow(clusters, run.carry_out(procedure)).await;
-    let mut report = run.report(clusters, run.now());
-    run.cluster.stop_all().await;
-    finish_report(&mut report, &run.recorder);
-    report
+    run.finish(clusters).await
 }
 
 impl Run {

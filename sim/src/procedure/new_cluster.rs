@@ -6,10 +6,9 @@ use super::load::{Load, Write};
 use super::{Run, bugs, holder};
 use crate::cluster::shell::Printed;
 use crate::trace::Level;
-use base::types::{Index, NodeId, Role};
+use base::types::Role;
 use manager_api::Status;
-use scenarios::{Crash, Failure, failure};
-use serde_json::Value;
+use scenarios::{Crash, Failure};
 use std::time::Duration;
 
 /// What the simulator knows about a cluster that has ended.
@@ -61,19 +60,13 @@ impl Run {
         let began = self.now();
         self.state().has_new_cluster = true;
         let printed = self.succeed(line).await?;
-        let created = printed.json.get("created").unwrap_or(&printed.json);
-        let number = |path: &str| {
-            let number = created.pointer(path).and_then(Value::as_u64);
-            number.ok_or_else(|| failure!("`{line}` prints no {path}: {created}"))
-        };
-        let (index, voter) = (number("/index")?, number("/members/0/id")?);
-        self.recorder.restored(Index(index), NodeId(voter));
+        let last_entry = printed.record_new_cluster(&self.cluster)?;
         if let Some(observer) = &self.cluster.observer {
             observer.forget_managers();
         }
         let new = NewCluster {
             first: first.to_owned(),
-            last_entry: number("/restored_from/index")?,
+            last_entry,
             began,
         };
         self.start_new(first);
@@ -97,9 +90,7 @@ impl Run {
 
     /// Whether the leader counts `name` as a voter.
     pub(super) fn is_voter(&self, name: &str) -> bool {
-        let leader = self.cluster.leader();
-        let leader = leader.and_then(|leader| self.cluster.handle(&leader));
-        leader.is_some_and(|leader| {
+        self.cluster.leader_handle().is_some_and(|leader| {
             let mut members = leader.status().members.into_iter();
             members.any(|member| member.member.name == name && member.role != Role::Learner)
         })

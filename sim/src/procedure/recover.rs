@@ -128,9 +128,7 @@ pub(super) async fn from_damaged_disks(run: &Run, load: &Load) -> Result<(), Fai
     }
     if run.draw(0..2) == 0 {
         run.step("The managers are started. They move their data aside, and wait.");
-        names
-            .iter()
-            .for_each(|name| run.cluster.start_process(name));
+        run.cluster.start_managers();
         expect_no_cluster(run, load, &names).await?;
         names.iter().for_each(|name| simdisk::disk(name).power_on());
     }

@@ -78,7 +78,7 @@ pub(super) async fn with_topics(run: &Run, load: &Load) -> Result<(), Failure> {
     // The last replica of a manager that has returned moves now.
     run.pause(2_000..3_000).await;
     let have_moved = || {
-        let state = run.cluster.handle(&run.cluster.leader()?)?.cluster();
+        let state = run.cluster.leader_handle()?.cluster();
         (!state.streams.partitions.values().any(is_moving)).then_some(())
     };
     run.wait_for("the moves of replicas", have_moved).await?;
@@ -187,8 +187,7 @@ async fn replace(run: &Run, (victim, spare): (&str, &str)) -> Result<(), Failure
 /// Gives the voters, as the leader has them, to `check` until it fails.
 async fn watch(run: &Run, check: impl Fn(&BTreeSet<String>) -> Result<(), Failure>) -> Failure {
     loop {
-        let leader = run.cluster.leader();
-        if let Some(leader) = leader.and_then(|name| run.cluster.handle(&name)) {
+        if let Some(leader) = run.cluster.leader_handle() {
             let members = leader.status().members.into_iter();
             let voters = members.filter(|member| member.role != Role::Learner);
             if let Err(failure) = check(&voters.map(|voter| voter.member.name).collect()) {
@@ -214,9 +213,7 @@ fn check_untouched(
 }
 
 fn has_event(run: &Run, kind: &str, text: &str) -> bool {
-    let leader = run.cluster.leader();
-    let leader = leader.and_then(|name| run.cluster.handle(&name));
-    leader.is_some_and(|leader| {
+    run.cluster.leader_handle().is_some_and(|leader| {
         let state = leader.cluster();
         let mut events = state.events.values();
         events.any(|event| event.kind == kind && event.message.contains(text))

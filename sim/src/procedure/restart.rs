@@ -7,7 +7,6 @@ use crate::trace::Level;
 use base::feature_level::{MAX, MIN};
 use manager_api::Condition;
 use scenarios::{Action, Crash, Failure, failure};
-use std::time::Duration;
 
 /// Time until the leader knows that a follower does not respond, with every profile.
 const SILENCE_MS: std::ops::Range<u64> = 2_500..3_500;
@@ -187,13 +186,7 @@ async fn one_at_a_time(
             madsim::time::sleep(POLL_INTERVAL).await;
         }
     };
-    let cluster = run.cluster.clone();
-    let supervisor = madsim::task::spawn(async move {
-        loop {
-            madsim::time::sleep(Duration::from_millis(250)).await;
-            cluster.supervise().await;
-        }
-    });
+    let supervisor = madsim::task::spawn(crate::run::supervise(run.cluster.clone()));
     tokio::select! {
         biased; // A violation counts, also at the very end.
         failure = watch => return Err(failure),

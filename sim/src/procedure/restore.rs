@@ -109,7 +109,7 @@ pub(super) async fn with_topics(run: &Run, load: &Load) -> Result<(), Failure> {
         lost = Some((kept, before, run.end_cluster(load).await));
     };
     if has_archive {
-        archive_until(run, lose_all).await?;
+        archive_until(run, "500ms", lose_all).await?;
     } else {
         lose_all.await;
     }
@@ -131,8 +131,12 @@ pub(super) async fn with_topics(run: &Run, load: &Load) -> Result<(), Failure> {
 }
 
 /// Archives the log and the topics until `stop` ends.
-async fn archive_until(run: &Run, stop: impl Future<Output = ()>) -> Result<(), Failure> {
-    let line = format!("backup archive {STORAGE} --interval 500ms");
+async fn archive_until(
+    run: &Run,
+    interval: &str,
+    stop: impl Future<Output = ()>,
+) -> Result<(), Failure> {
+    let line = format!("backup archive {STORAGE} --interval {interval}");
     match run.command_until("archiver", &line, stop).await {
         printed if printed.exit == TERMINATED => Ok(()),
         printed => Err(failure!("`{line}` has ended: {}", printed.text)),
@@ -149,11 +153,8 @@ pub(super) async fn with_archive(run: &Run, load: &Load) -> Result<(), Failure> 
         run.step("All managers are lost.");
         old = Some(run.end_cluster(load).await);
     };
-    let line = format!("backup archive {STORAGE} --interval 1s");
-    let archiver = run.command_until("archiver", &line, lose_all).await;
-    let Some(old) = old.filter(|_| archiver.exit == TERMINATED) else {
-        return Err(failure!("`{line}` has ended: {}", archiver.text));
-    };
+    archive_until(run, "1s", lose_all).await?;
+    let old = old.ok_or("the managers were not lost")?;
     let first = replace_first(run);
     let parts = archived_parts(run).await?;
     let end = match run.draw(0..3) {
@@ -375,7 +376,7 @@ fn check_tasks(
 /// Creates the recovery key, and a secret that needs it.
 async fn create_key(run: &Run) -> Result<(), Failure> {
     let printed = run.succeed("backup key").await?;
-    run.state().recovery_key = printed.text.lines().take(1).collect();
+    run.save_file(KEY_FILE, printed.text.lines().next().unwrap_or_default());
     checks::create_secret(run).await
 }
 
@@ -435,9 +436,7 @@ pub(super) async fn without_logs(run: &Run, load: &Load) -> Result<(), Failure> 
     let names = run.cluster.manager_names();
     for _ in 0..run.draw(1..3) {
         run.step("All managers are started again.");
-        for name in &names {
-            run.cluster.start_process(name);
-        }
+        run.cluster.start_managers();
         expect_no_cluster(run, load, &names).await?;
     }
     Ok(())

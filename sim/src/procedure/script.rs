@@ -4,15 +4,17 @@
 //! The script stops processes and cuts links itself. The steps of the scenario run beside it, as in
 //! any other run, and add faults of disks and clocks.
 
+use super::bugs;
 use crate::cluster::operator::HOST;
-use crate::cluster::{Cluster, setup};
+use crate::cluster::shell::{Printed, Shell};
+use crate::cluster::{Cluster, locked, setup};
 use crate::env::world::SimWorld;
 use crate::nemesis::{CommandRun, Faults, Schedule};
 use crate::recovery::storage::MemoryStorage;
 use crate::run::ending::RECOVERY_MAX;
-use crate::run::plan::{Plan, PlannedStep};
+use crate::run::plan::PlannedStep;
 use crate::run::report::Report;
-use crate::run::set_limits;
+use crate::run::{finish_report, set_limits};
 use crate::trace::symptom::Symptoms;
 use crate::trace::timeline::Timeline;
 use crate::trace::{Level, Recorder, micros};
@@ -20,6 +22,7 @@ use base::error::Error;
 use futures::future::{join_all, try_join_all};
 use rand::Rng;
 use scenarios::Failure;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -28,6 +31,8 @@ use workloads::salt::Salted;
 /// One run of a script. A clone is the same run.
 #[derive(Clone)]
 pub(crate) struct Script {
+    /// The first cluster. Any others are its copies.
+    pub(crate) cluster: Cluster,
     pub(crate) world: SimWorld,
     /// The recorder of the first cluster.
     pub(crate) recorder: Recorder,
@@ -42,21 +47,26 @@ pub(crate) struct Progress {
     pub(crate) report: Report,
     /// The start of the script, and the answers to clients.
     pub(crate) timeline: Timeline,
+    /// The files that the operator's commands can read, by name.
+    files: BTreeMap<&'static str, Vec<u8>>,
 }
 
 impl Script {
     /// `name` selects the random streams.
-    pub(crate) fn new(name: &str, plan: &Plan, world: SimWorld, recorder: Recorder) -> Self {
+    pub(crate) fn new(name: &str, cluster: Cluster) -> Self {
+        let world = cluster.world.clone();
         let progress = Progress {
             rng: world.stream(name),
-            report: Report::of(plan),
+            report: Report::of(&cluster.plan),
             timeline: Timeline::default(),
+            files: BTreeMap::new(),
         };
         Script {
             storage: MemoryStorage::new(world.stream(&format!("{name}.storage"))),
             progress: Arc::new(Mutex::new(progress)),
             world,
-            recorder,
+            recorder: cluster.recorder.clone(),
+            cluster,
         }
     }
 
@@ -83,6 +93,61 @@ impl Script {
         if let Err(failure) = result {
             self.recorder.fail(failure);
         }
+    }
+
+    /// Ends all clusters, and returns the report of the run.
+    pub(crate) async fn finish(&self, clusters: &[Cluster]) -> Report {
+        let mut report = self.report(clusters);
+        self.cluster.stop_all().await;
+        finish_report(&mut report, &self.recorder);
+        report
+    }
+
+    /// Runs `seaworthy <line>`, with a context for each cluster.
+    pub(crate) async fn command(&self, line: &str) -> Printed {
+        self.command_until(HOST, line, std::future::pending()).await
+    }
+
+    /// Runs a command on `host`, and terminates it when `stop` is ready.
+    pub(crate) async fn command_until(
+        &self,
+        host: &str,
+        line: &str,
+        stop: impl Future<Output = ()>,
+    ) -> Printed {
+        let plan = &self.cluster.plan;
+        let mut shell = self.shell();
+        shell.host = host.to_owned();
+
+        let began = self.now();
+        self.recorder
+            .log(host, Level::Story, format!("seaworthy {line}"));
+        let mut printed = shell
+            .run_until(&bugs::change_arguments(plan, line), stop)
+            .await;
+        bugs::change_result(plan, &mut printed);
+
+        self.record_command(line, began, &printed);
+        printed
+    }
+
+    /// Gives the operator a file for later commands.
+    pub(crate) fn save_file(&self, name: &'static str, content: impl Into<Vec<u8>>) {
+        self.progress().files.insert(name, content.into());
+    }
+
+    /// Each command needs a new shell, because credentials and configurations change.
+    fn shell(&self) -> Shell {
+        let copies = locked(&self.cluster.copies).clone();
+        let clusters = Vec::from_iter([&self.cluster].into_iter().chain(&copies));
+        let mut shell = Shell::new(&clusters, self.storage.open()).with_configs(&self.cluster);
+        for (name, content) in &self.progress().files {
+            shell = shell.with_file(name, content.clone());
+        }
+
+        let plan = Arc::clone(&self.cluster.plan);
+        shell.intercept = Arc::new(move |command| bugs::change_command(&plan, command));
+        shell
     }
 
     /// Names the next step in the story of the run.
@@ -161,19 +226,19 @@ impl Script {
     }
 
     /// Records `seaworthy <line>`, which ends now.
-    pub(crate) fn record_command(&self, line: &str, began: Duration, exit: u8, output: &str) {
-        for printed in output.lines() {
+    fn record_command(&self, line: &str, began: Duration, printed: &Printed) {
+        for output in printed.text.lines() {
             self.recorder
-                .log(HOST, Level::Detail, format!("  {printed}"));
+                .log(HOST, Level::Detail, format!("  {output}"));
         }
         let mut progress = self.progress();
         let at_ms = (micros(began) - progress.timeline.start_us) / 1_000;
         progress.report.commands.push(CommandRun {
             at_ms,
             line: line.to_owned(),
-            exit,
+            exit: printed.exit,
             took_ms: (self.now() - began).as_secs_f64() * 1e3,
-            output: output.to_owned(),
+            output: printed.text.clone(),
         });
     }
 
@@ -181,11 +246,12 @@ impl Script {
         self.progress.lock().expect("no panic under this lock")
     }
 
-    /// Compares the measures with their bounds, and returns what the run has collected until `end`.
-    pub(crate) fn report(&self, clusters: &[Cluster], end: Duration) -> Report {
+    /// Compares the measures with their bounds, and returns what the run has collected.
+    fn report(&self, clusters: &[Cluster]) -> Report {
+        let end = self.now();
         let progress = self.progress();
         let mut report = progress.report.clone();
-        for expectation in &clusters[0].plan.scenario.expect {
+        for expectation in &self.cluster.plan.scenario.expect {
             let profile = expectation.profile.as_ref();
             let applies = profile.is_none_or(|profile| *profile == report.profile);
             let value = report.measures.get(&expectation.key()).filter(|_| applies);
@@ -212,6 +278,17 @@ impl Script {
         report.timeline = Some(timeline);
         report
     }
+}
+
+/// The longest time within `span` without an acknowledgement. Their times must be in order.
+pub(crate) fn longest_pause(
+    acknowledged: impl Iterator<Item = Duration>,
+    span: Range<Duration>,
+) -> Duration {
+    let within = acknowledged.filter(|at| span.contains(at));
+    let moments = Vec::from_iter([span.start].into_iter().chain(within).chain([span.end]));
+    let pauses = moments.windows(2).map(|pair| pair[1] - pair[0]);
+    pauses.max().unwrap_or_default()
 }
 
 /// Carries out the steps that fall to the cluster with the index `at`. The last share of a step,

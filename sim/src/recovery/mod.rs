@@ -12,7 +12,7 @@ mod standby;
 pub(crate) mod storage;
 
 use crate::cluster::shell::{Printed, Shell};
-use crate::cluster::{Cluster, locked, setup};
+use crate::cluster::{Cluster, setup};
 use crate::run::ending::{Workload, eventually};
 use crate::run::plan::{Generated, Plan};
 use crate::trace::Level;
@@ -71,10 +71,8 @@ async fn start_cluster(source: &Cluster, name: &str) -> Result<Cluster, Failure>
         },
         ..Plan::clone(&source.plan)
     };
-    let recorder = source.recorder.for_other_cluster();
-    let cluster = Cluster::start(&plan, name, source.world.clone(), recorder);
+    let cluster = source.start_copy(&plan, name);
     cluster.bucket.set(source.bucket.get());
-    locked(&source.copies).push(cluster.clone());
     setup::form(&cluster).await?;
     Ok(cluster)
 }
@@ -84,8 +82,7 @@ fn manager(cluster: &Cluster) -> String {
 }
 
 fn leader(cluster: &Cluster) -> Result<Handle, Failure> {
-    let leader = cluster.leader().and_then(|name| cluster.handle(&name));
-    Ok(leader.ok_or("there is no leader")?)
+    Ok(cluster.leader_handle().ok_or("there is no leader")?)
 }
 
 /// Without the internal secrets, which a copy does not share with its source.
@@ -194,13 +191,7 @@ pub(crate) async fn run_until(
         Level::Story,
         format!("exit {exit}: {}", text.trim()),
     );
-    match exit {
-        0 => Ok(printed),
-        _ => Err(failure!(
-            "`{line}` exits with {exit}: {}",
-            text.replace('\n', " ")
-        )),
-    }
+    printed.into_success()
 }
 
 async fn run(source: &Cluster, shell: &Shell, line: &str) -> Result<Printed, Failure> {

@@ -12,13 +12,13 @@ use crate::run::ending::eventually;
 use backup::Manifest;
 use backup::log::{decode_entries, fetch_part, list_log, time_of};
 use base::error::Code;
-use base::types::{Index, NodeId, Revision};
+use base::types::Revision;
 use bytes::Bytes;
 use kv::HistoryQuery;
 use madsim::time::sleep;
 use rand::Rng;
 use rand::seq::IteratorRandom;
-use scenarios::{Crash, Failure, failure};
+use scenarios::{Failure, failure};
 use simdisk::CrashMode;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -55,26 +55,20 @@ impl<'a> Restore<'a> {
         let cluster = start_cluster(source, "restored").await?;
         let name = manager(&cluster);
         separate(source, &cluster);
-        cluster
-            .end_process(&name, Crash::PowerLoss, CrashMode::LoseAll)
-            .await;
+        cluster.power_off_managers().await;
         let line = format!(
             "backup restore{} {STORAGE} --config {name}.toml --recovery-key-file {KEY_FILE}",
             target.arguments
         );
-        let created = self.restore_under_faults(&cluster, &line).await?.json;
-        let (wanted, found) = (target.last_entry, &created["restored_from"]["index"]);
-        if found.as_u64() != Some(wanted) {
+        let printed = self.restore_under_faults(&cluster, &line).await?;
+        let found = printed.record_new_cluster(&cluster)?;
+        let wanted = target.last_entry;
+        if found != wanted {
             return Err(failure!(
                 RestoreComplete,
                 "`{line}` ends at entry {found}, not {wanted}"
             ));
         }
-        let numbers = created["index"]
-            .as_u64()
-            .zip(created["members"][0]["id"].as_u64());
-        let (index, voter) = numbers.ok_or_else(|| failure!("`{line}` prints {created}"))?;
-        cluster.recorder.restored(Index(index), NodeId(voter));
         // The command has reported success, so its files must be durable.
         simdisk::disk(&name).power_loss(CrashMode::LoseAll);
         cluster.start_process(&name);

@@ -141,10 +141,7 @@ impl Workload for Standby {
             }
             if self.failover != Failover::CaughtUp {
                 // It sees nothing more of the primary, which goes on to its own ending.
-                let standby = &self.pair.standby;
-                standby
-                    .end_process(&manager(standby), Crash::PowerLoss, CrashMode::LoseAll)
-                    .await;
+                self.pair.standby.power_off_managers().await;
             }
         })
     }
@@ -307,7 +304,7 @@ impl Pair {
         let yielding = async {
             sleep(Duration::from_millis(100)).await;
             source.world.network.rejoin(&manager(standby));
-            let site = || source.handle(&source.leader()?)?.site();
+            let site = || source.leader_handle()?.site();
             while site().is_none_or(|site| site.state.role == SiteRole::Primary) {
                 sleep(Duration::from_millis(20)).await;
             }
@@ -336,7 +333,7 @@ impl Pair {
 
 /// Without stacks, services and secrets change too rarely to meet a fault within a standby's round.
 async fn change_catalog(source: Cluster, choice: u32) -> Option<()> {
-    let leader = source.handle(&source.leader()?)?;
+    let leader = source.leader_handle()?;
     let (name, text) = (format!("followed{}", choice % 5), choice.to_string());
     let condition = PutCondition::None;
     let command = match choice % 6 {

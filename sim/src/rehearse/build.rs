@@ -226,7 +226,7 @@ async fn create(
     name: &str,
     command: impl base::records::JsonCommand,
 ) -> Result<(), String> {
-    let leader = cluster.leader().and_then(|name| cluster.handle(&name));
+    let leader = cluster.leader_handle();
     let leader = leader.ok_or("the managers keep no leader")?;
     let sent = leader.command(&command, None).await;
     sent.map(drop)

@@ -103,7 +103,7 @@ impl Users {
     /// Fails the run unless the cluster has each acknowledged key and record.
     pub(super) async fn check_writes(&self, layout: &Layout) {
         let (cluster, recorder) = (&self.cluster, &self.cluster.recorder);
-        if let Some(leader) = cluster.leader().and_then(|name| cluster.handle(&name)) {
+        if let Some(leader) = cluster.leader_handle() {
             match crate::procedure::read_keys(&leader).await {
                 Ok(found) => {
                     if let Some(key) = lock(&self.acknowledged_keys)

@@ -197,8 +197,7 @@ pub(crate) async fn set_limits(cluster: &Cluster) {
         ..Command::default()
     };
     for _ in 0..LIMITS_TRIES {
-        let leader = cluster.leader().and_then(|name| cluster.handle(&name));
-        if let Some(leader) = leader
+        if let Some(leader) = cluster.leader_handle()
             && leader.propose(command.clone(), None).await.is_ok()
         {
             return;
@@ -337,7 +336,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
 }
 
 /// Stands in for the service manager of each machine, which restarts processes that have exited.
-async fn supervise(cluster: Cluster) {
+pub(crate) async fn supervise(cluster: Cluster) {
     loop {
         madsim::time::sleep(SUPERVISE_INTERVAL).await;
         cluster.supervise().await;

@@ -3,33 +3,29 @@
 use super::checks::{self, Data};
 use super::{NAMES, Pair};
 use crate::cluster::Cluster;
-use crate::env::world::SimWorld;
 use crate::run::ending::RECOVERY_MAX;
-use crate::run::plan::Plan;
-use crate::run::report::Report;
-use crate::run::{finish_report, set_limits};
-use crate::trace::{Level, Recorder};
+use crate::run::set_limits;
+use crate::trace::Level;
 use cluster_types::site::{Site, SiteRole};
 use kv::command::{KeyValue, Put};
 use manager_api::Handle;
-use scenarios::{Crash, Failure, failure};
-use simdisk::CrashMode;
+use scenarios::{Failure, failure};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 const NAME: &str = "north";
-pub(super) const EXPORT: &str = "north.jsonl";
+const EXPORT: &str = "north.jsonl";
 
 /// A clone is the same cluster.
 #[derive(Clone)]
 pub(super) struct Chain {
-    pub(super) cluster: Cluster,
+    cluster: Cluster,
     state: Arc<Mutex<ChainState>>,
 }
 
 #[derive(Default)]
-pub(super) struct ChainState {
+struct ChainState {
     /// The site that it follows. None before the first `site follow`.
     source: Option<usize>,
     /// The site that was the primary before this incident.
@@ -39,13 +35,13 @@ pub(super) struct ChainState {
     /// Those that it lacked, although they were older than the age that it stated.
     lacked: BTreeSet<String>,
     /// The last file of its `site rejoin`.
-    pub(super) export: String,
+    export: String,
 }
 
 impl Chain {
-    pub(super) fn start(plan: &Plan, world: &SimWorld, recorder: &Recorder) -> Self {
+    pub(super) fn start(first: &Cluster) -> Self {
         Chain {
-            cluster: Cluster::start(plan, NAME, world.clone(), recorder.for_other_cluster()),
+            cluster: first.start_copy(&first.plan, NAME),
             state: Arc::default(),
         }
     }
@@ -76,29 +72,31 @@ impl Chain {
             ("site failover --accept-loss --to", "cannot be promoted"),
             ("site remove --yes --context", "second primary"),
         ] {
-            let refused = pair.expect_refusal(&format!("{line} {NAME}"), reason).await;
-            refused.map_err(|why| failure!(OnePrimary, "two_primaries: {why}"))?;
+            let printed = pair.command(&format!("{line} {NAME}")).await;
+            printed
+                .into_refusal(reason)
+                .map_err(|why| failure!(OnePrimary, "two_primaries: {why}"))?;
         }
         Ok(())
     }
 
     async fn follow(&self, pair: &Pair, source: usize) -> Result<(), Failure> {
         let line = format!("site follow --source {} --follower {NAME}", NAMES[source]);
-        pair.command(&line).await?;
+        pair.command(&line).await.into_success()?;
         self.state().source = Some(source);
         Ok(())
     }
 
     async fn show_status(&self, pair: &Pair) {
         let line = format!("site status --context {NAME}");
-        pair.command(&line).await.ok();
+        pair.command(&line).await;
     }
 
     /// Records what the follower shows, and tries to write to it.
     async fn watch(self, pair: Pair) {
         loop {
             pair.pause(100..300).await;
-            let Some(leader) = self.leader() else {
+            let Some(leader) = self.cluster.leader_handle() else {
                 continue;
             };
             // Before the keys, which must be at least this new.
@@ -135,9 +133,7 @@ impl Chain {
         let Some(source) = self.state().source else {
             return Ok(());
         };
-        for name in self.cluster.manager_names() {
-            self.cluster.start_process(&name);
-        }
+        self.cluster.start_managers();
         pair.wait_for("no leader", || self.site()).await?;
         if pair.draw(0..4) == 0 && self.follow(pair, 1 - source).await.is_ok() {
             pair.recorder.sometimes("a follower changed its source");
@@ -154,9 +150,11 @@ impl Chain {
                 pair.recorder.sometimes("a follower was fenced");
                 self.show_status(pair).await;
                 let line = format!("site rejoin --context {NAME} --export {EXPORT}");
-                pair.command(&line).await.ok();
+                if let Some(text) = pair.command(&line).await.json[EXPORT].as_str() {
+                    self.state().export = text.to_owned();
+                }
             } else if site.iter().any(|site| site.synced_ms > Some(began_ms)) {
-                let own = checks::read(self.leader()).await;
+                let own = checks::read(self.cluster.leader_handle()).await;
                 if own.is_some() && own == checks::read(pair.leader(primary)).await {
                     self.state().primary = primary;
                     return self.check(&names(&data.keys));
@@ -195,27 +193,6 @@ impl Chain {
         }
     }
 
-    pub(super) async fn power_off(&self) {
-        for name in self.cluster.manager_names() {
-            self.crash(&name).await;
-        }
-    }
-
-    async fn crash(&self, name: &str) {
-        let cluster = &self.cluster;
-        cluster
-            .end_process(name, Crash::PowerLoss, CrashMode::LoseAll)
-            .await;
-    }
-
-    /// What its own checkers have found. Its hash becomes a part of the run's.
-    pub(super) fn report(&self, recorder: &Recorder) -> Report {
-        let mut report = Report::default();
-        finish_report(&mut report, &self.cluster.recorder);
-        recorder.log(NAME, Level::All, report.hash.clone());
-        report
-    }
-
     /// The links between its managers and those of the pair, in both directions.
     fn links(&self, pair: &Pair) -> Vec<(String, String)> {
         let mut links = Vec::new();
@@ -227,15 +204,11 @@ impl Chain {
         links
     }
 
-    fn leader(&self) -> Option<Handle> {
-        self.cluster.handle(&self.cluster.leader()?)
-    }
-
     fn site(&self) -> Option<Arc<Site>> {
-        self.leader()?.site()
+        self.cluster.leader_handle()?.site()
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, ChainState> {
+    fn state(&self) -> MutexGuard<'_, ChainState> {
         self.state.lock().expect("no panic under this lock")
     }
 }
@@ -244,10 +217,10 @@ impl Chain {
 pub(super) async fn disturb(pair: &Pair) {
     let Some(chain) = &pair.chain else { return };
     pair.pause(0..3_000).await;
-    match (pair.draw(0..6), chain.cluster.leader()) {
-        (0, _) => chain.power_off().await,
-        (1, Some(leader)) => chain.crash(&leader).await,
-        (2, _) => {
+    match pair.draw(0..6) {
+        0 => chain.cluster.power_off_managers().await,
+        1 => chain.cluster.power_off_leader().await,
+        2 => {
             let text = "is CUT OFF from the other sites";
             pair.recorder.log(NAME, Level::Story, text);
             for (from, to) in chain.links(pair) {

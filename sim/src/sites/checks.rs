@@ -9,7 +9,6 @@ use cluster_types::site::Failover;
 use kv::command::{Get, KeyValue};
 use manager_api::Handle;
 use scenarios::{Failure, Incident, failure};
-use serde_json::Value;
 use service::Spec;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -188,11 +187,7 @@ pub(super) fn check_writes(
 }
 
 fn check_export(pair: &Pair, lost: &[&Write]) -> Result<(), Failure> {
-    let export = std::mem::take(&mut pair.pair_state().export);
-    let lines: Vec<Value> = export
-        .lines()
-        .filter_map(|line| serde_json::from_str(line).ok())
-        .collect();
+    let lines = std::mem::take(&mut pair.pair_state().export);
     let history_after = lines
         .first()
         .and_then(|header| header["history_after"].as_u64());

@@ -2,12 +2,12 @@
 
 use super::{LEASE, Pair, load, runbook, seed, witness};
 use crate::cluster::operator::HOST;
+use crate::procedure::script;
 use crate::trace::Level;
 use cluster_types::site::{Failover, Site, SiteRole};
 use kv::command::Compact;
 use kv::site::{FeedQuery, Phase};
-use scenarios::{Crash, Failure, Incident, failure};
-use simdisk::CrashMode;
+use scenarios::{Failure, Incident, failure};
 use state::command::{Command, Op};
 use std::time::Duration;
 
@@ -28,8 +28,11 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
             return Ok(printed.ok());
         }
         Incident::BothRestart => {
-            tokio::join!(pair.power_off(0), pair.power_off(1));
-            pair.power_on(pair.draw(0..2) as usize);
+            tokio::join!(
+                pair.sites[0].power_off_managers(),
+                pair.sites[1].power_off_managers()
+            );
+            pair.sites[pair.draw(0..2) as usize].start_managers();
             pair.linger(0..5_000).await;
             return Ok(None);
         }
@@ -51,7 +54,9 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
         }
         Incident::StandbyFarBehind => {
             fall_behind(pair, standby).await;
-            pair.crash_leader(pair.draw(0..2) as usize).await;
+            pair.sites[pair.draw(0..2) as usize]
+                .power_off_leader()
+                .await;
             return Ok(None);
         }
         Incident::ServiceFlaps => return load::flap_service(pair, primary).await.map(|()| None),
@@ -63,9 +68,9 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
         }
         Incident::PrimaryLostDuringCopy => {
             fall_behind(pair, standby).await;
-            pair.power_off(primary).await;
+            pair.sites[primary].power_off_managers().await;
         }
-        Incident::PrimaryLost => pair.power_off(primary).await,
+        Incident::PrimaryLost => pair.sites[primary].power_off_managers().await,
         Incident::PrimaryCutOff => {
             (0..2).for_each(|site| pair.cut(site));
             let (printed, ()) = tokio::join!(force(pair, standby, ""), pair.restart_witness());
@@ -75,7 +80,7 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
         Incident::WitnessHalfAdded => add_witness_to_primary(pair, standby).await?,
         Incident::PairRemoved => {
             let line = format!("site remove --yes --context {}", super::NAMES[primary]);
-            pair.command(&line).await?;
+            pair.command(&line).await.into_success()?;
             pair.outage().await;
             let site = pair.wait_for("no leader", || pair.site(standby)).await?;
             if site.state.failover.is_some() {
@@ -145,15 +150,14 @@ async fn survive(pair: &Pair, incident: Incident, standby: usize) -> Result<(), 
     let outage = pair.outage();
     match incident {
         Incident::StandbyLost => {
-            pair.power_off(standby).await;
+            pair.sites[standby].power_off_managers().await;
             pair.restart_witness().await;
         }
         Incident::LinkLost => (0..2).for_each(|site| pair.cut(site)),
         _ => pair.power_off_witness().await,
     }
     outage.await;
-    let paused_ms = longest_pause_ms(pair, began_ms);
-    pair.measure("outage_write_pause_ms", Duration::from_millis(paused_ms));
+    pair.measure("outage_write_pause_ms", longest_pause(pair, began_ms));
     pair.show_status(1 - standby).await;
     if incident == Incident::WitnessDiskLost {
         simdisk::disk(witness::HOST).wipe();
@@ -168,17 +172,11 @@ async fn survive(pair: &Pair, incident: Incident, standby: usize) -> Result<(), 
 }
 
 /// The longest time without an acknowledged write from `began_ms` until now.
-fn longest_pause_ms(pair: &Pair, began_ms: u64) -> u64 {
-    let mut times = vec![began_ms];
-    let writes = pair.pair_state().acknowledged.clone();
-    let acknowledged = writes.iter().map(|write| write.acknowledged_ms);
-    times.extend(acknowledged.filter(|ms| *ms >= began_ms));
-    times.push(pair.wall_ms());
-    times
-        .windows(2)
-        .map(|two| two[1] - two[0])
-        .max()
-        .unwrap_or(0)
+fn longest_pause(pair: &Pair, began_ms: u64) -> Duration {
+    let span = Duration::from_millis(began_ms)..Duration::from_millis(pair.wall_ms());
+    let state = pair.pair_state();
+    let times = state.acknowledged.iter().map(|write| write.acknowledged_ms);
+    script::longest_pause(times.map(Duration::from_millis), span)
 }
 
 /// The primary fails, and the standby must take over by itself.
@@ -193,12 +191,10 @@ async fn leave_alone(pair: &Pair, incident: Incident, standby: usize) -> Result<
             let mut names = pair.sites[primary].manager_names();
             names.remove(pair.draw(0..names.len() as u64) as usize);
             for name in names {
-                let site = &pair.sites[primary];
-                site.end_process(&name, Crash::PowerLoss, CrashMode::LoseAll)
-                    .await;
+                pair.sites[primary].lose_power(&name).await;
             }
         }
-        _ => pair.power_off(primary).await,
+        _ => pair.sites[primary].power_off_managers().await,
     }
     let has_taken_over = || {
         let has_written = pair
@@ -222,7 +218,7 @@ async fn leave_alone(pair: &Pair, incident: Incident, standby: usize) -> Result<
 async fn lose_while_behind(pair: &Pair, standby: usize) -> Result<(), Failure> {
     (0..2).for_each(|site| pair.cut(site));
     pair.outage().await;
-    pair.power_off(1 - standby).await;
+    pair.sites[1 - standby].power_off_managers().await;
     madsim::time::sleep(3 * LEASE).await;
     let site = pair.wait_for("no leader", || pair.site(standby)).await?;
     pair.show_status(standby).await;
@@ -242,7 +238,10 @@ async fn lose_while_behind(pair: &Pair, standby: usize) -> Result<(), Failure> {
 }
 
 async fn lose_with_witness(pair: &Pair, standby: usize) -> Result<Failover, Failure> {
-    tokio::join!(pair.power_off(1 - standby), pair.power_off_witness());
+    tokio::join!(
+        pair.sites[1 - standby].power_off_managers(),
+        pair.power_off_witness()
+    );
     match pair.fail_over(standby, " --accept-loss --wait 1s").await {
         Err(error) if error.text.contains("--without-witness") => {}
         other => {
@@ -295,7 +294,8 @@ async fn add_witness_to_primary(pair: &Pair, standby: usize) -> Result<(), Failu
     pair.command(&format!(
         "site pair --primary {first} --standby {second} --no-witness"
     ))
-    .await?;
+    .await
+    .into_success()?;
     let names = pair.sites[standby].manager_names();
     let interrupt = async {
         as_soon_as(pair, 1 - standby, |site| site.witness.is_some()).await;
@@ -331,14 +331,14 @@ async fn disturb(pair: &Pair, incident: Incident) {
         pair.pause(0..800).await;
         match incident {
             Incident::CutDuringSwitch => pair.cut(site),
-            _ => pair.crash_leader(site).await,
+            _ => pair.sites[site].power_off_leader().await,
         }
     }
 }
 
 /// Returns at a random moment of the standby's full copy.
 pub(super) async fn fall_behind(pair: &Pair, standby: usize) {
-    pair.power_off(standby).await;
+    pair.sites[standby].power_off_managers().await;
     pair.linger(2_000..4_000).await;
     if let Some(primary) = pair.leader(1 - standby) {
         let revision = primary.status().revision.0;
@@ -354,7 +354,7 @@ pub(super) async fn fall_behind(pair: &Pair, standby: usize) {
             .await
             .ok();
     }
-    pair.power_on(standby);
+    pair.sites[standby].start_managers();
     for _ in 0..300 {
         pair.pause(10..30).await;
         if let Some(leader) = pair.leader(standby)
@@ -394,27 +394,5 @@ impl Pair {
     fn outage(&self) -> madsim::time::Sleep {
         let seconds = self.settings.outage_s.at(self.draw(0..1_000) as f64 / 1e3);
         madsim::time::sleep(Duration::from_secs_f64(seconds))
-    }
-
-    pub(super) async fn crash_leader(&self, site: usize) {
-        if let Some(name) = self.sites[site].leader() {
-            self.sites[site]
-                .end_process(&name, Crash::PowerLoss, CrashMode::LoseAll)
-                .await;
-        }
-    }
-
-    pub(super) async fn power_off(&self, site: usize) {
-        for name in self.sites[site].manager_names() {
-            self.sites[site]
-                .end_process(&name, Crash::PowerLoss, CrashMode::LoseAll)
-                .await;
-        }
-    }
-
-    pub(super) fn power_on(&self, site: usize) {
-        for name in self.sites[site].manager_names() {
-            self.sites[site].start_process(&name);
-        }
     }
 }

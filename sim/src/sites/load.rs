@@ -1,7 +1,6 @@
 //! The clients of a site. They never move to the other site: they write whenever theirs lets them.
 
 use super::{NAMES, Pair};
-use crate::cluster::operator::NoJournal;
 use base::error::Error;
 use client::{Client, Options, Retry, WriteOptions};
 use fleet::{Command, PutCondition};
@@ -32,8 +31,8 @@ pub(super) fn start(pair: &Pair, site: usize) {
             follow_leader: false,
             ..pair.sites[site].access.client_options()
         };
-        let (env, tasks) = (pair.world.env(&host, NoJournal), TaskGroup::default());
-        let client = Client::with_options(&env, &tasks, pair.endpoints(site), options);
+        let tasks = TaskGroup::default();
+        let client = pair.sites[site].client(&host, &tasks, options);
         for number in 0.. {
             pair.pause(30..200).await;
             if !pair.pair_state().is_writing {

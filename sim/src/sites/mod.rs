@@ -4,7 +4,7 @@
 //!
 //! Reading order: [`simulate`], here; `operator`; `incidents`; `load`, the clients; `checks`;
 //! `resume`; `witness`; `hooks`; `chain`, a third site; `seed`; `runbook`; `topics`; `bugs`,
-//! planted ones. Each site has its own recorder, so the Raft checkers see one cluster.
+//! planted ones.
 
 pub(crate) mod bugs;
 mod chain;
@@ -22,16 +22,16 @@ mod witness;
 use crate::cluster::Cluster;
 use crate::env::world::SimWorld;
 use crate::procedure::script::Script;
-use crate::run::finish_report;
 use crate::run::plan::Plan;
 use crate::run::report::Report;
 use crate::trace::monitoring::{Monitor, SCRAPE_INTERVAL};
 use crate::trace::timeline::FaultKind;
-use crate::trace::{Level, Recorder, micros};
+use crate::trace::{Level, Recorder};
 use cluster_types::site::{Site, SiteRole};
 use manager_api::Handle;
 use rand::Rng;
 use scenarios::{Failure, Incident, Sites, failure};
+use serde_json::Value;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -86,8 +86,8 @@ struct PairState {
     topics: topics::History,
     /// Since when the link between the sites is cut.
     cut_at: Option<Duration>,
-    /// The last file of `site rejoin`.
-    export: String,
+    /// The lines of the last file of `site rejoin`.
+    export: Vec<Value>,
     /// The most that the wall clock of a manager has been wrong.
     clock_error_ms: u64,
 }
@@ -104,15 +104,13 @@ pub(crate) async fn simulate(
         two_versions: plan.two_versions || sites.incidents.concat().contains(&Incident::Upgrade),
         ..plan.clone()
     };
-    let script = Script::new("sites", &plan, world.clone(), recorder.clone());
+    let first = Cluster::start(&plan, NAMES[0], world.clone(), recorder.clone());
+    let second = first.start_copy(&plan, NAMES[1]);
+    let script = Script::new("sites", first.clone());
     let has_lease = script.progress().rng.random::<f64>() < sites.lease_share || sites.witness;
-    let recorders = [recorder.clone(), recorder.for_other_cluster()];
-    let start = |at: usize| Cluster::start(&plan, NAMES[at], world.clone(), recorders[at].clone());
     let pair = Pair {
-        sites: [0, 1].map(start),
-        chain: sites
-            .follower
-            .then(|| chain::Chain::start(&plan, &world, &recorder)),
+        chain: sites.follower.then(|| chain::Chain::start(&first)),
+        sites: [first, second],
         settings: sites.clone(),
         has_lease,
         witness: sites.witness.then(|| witness::start(&world, &recorder)),
@@ -125,18 +123,11 @@ pub(crate) async fn simulate(
             ..PairState::default()
         })),
     };
+
     pair.follow(&pair.sites, pair.run(sites, monitor)).await;
-    let end = pair.recorder.now();
-    pair.pause(1..2).await;
-    for site in 0..2 {
-        pair.power_off(site).await;
-    }
-    if let Some(chain) = &pair.chain {
-        chain.power_off().await;
-    }
-    pair.power_off_witness().await;
-    pair.sites[0].stop_all().await;
-    pair.joint_report(end)
+    pair.pair_state().is_writing = false;
+    pair.stop_witness();
+    pair.finish(&pair.sites).await
 }
 
 impl Pair {
@@ -212,7 +203,7 @@ impl Pair {
             );
         }
         self.world.network.heal_all();
-        (0..2).for_each(|site| self.power_on(site));
+        self.sites.iter().for_each(Cluster::start_managers);
         self.power_on_witness();
         let (primary, other) = self
             .wait_for(
@@ -303,7 +294,7 @@ impl Pair {
     }
 
     fn leader(&self, site: usize) -> Option<Handle> {
-        self.sites[site].handle(&self.sites[site].leader()?)
+        self.sites[site].leader_handle()
     }
 
     /// The site according to its leader, once that has applied its whole log.
@@ -337,47 +328,16 @@ impl Pair {
             .collect()
     }
 
-    fn endpoints(&self, site: usize) -> Vec<String> {
-        let names = self.sites[site].manager_names();
-        names.iter().map(|name| format!("{name}:8001")).collect()
-    }
-
     /// A pause between the stages of an incident. Short runs make it shorter.
     async fn linger(&self, ms: std::ops::Range<u64>) {
         madsim::time::sleep(Duration::from_millis(self.draw(ms)) / self.speedup()).await;
     }
 
     fn speedup(&self) -> u32 {
-        self.sites[0].plan.scenario.speedup()
+        self.cluster.plan.scenario.speedup()
     }
 
     fn pair_state(&self) -> MutexGuard<'_, PairState> {
         self.pair_state.lock().expect("no panic under this lock")
-    }
-
-    /// The report of all sites, up to `end`.
-    fn joint_report(&self, end: Duration) -> Report {
-        let mut report = self.report(&self.sites, end);
-        let mut second = Report::default();
-        finish_report(&mut second, &self.sites[1].recorder);
-        self.recorder.log(NAMES[1], Level::All, second.hash);
-        let third = self
-            .chain
-            .as_ref()
-            .map(|chain| chain.report(&self.recorder));
-        finish_report(&mut report, &self.recorder);
-        report.faults += second.faults;
-        report.failures.extend(second.failures);
-        report.lines.extend(second.lines);
-        if let Some(third) = third {
-            report.failures.extend(third.failures);
-            report.lines.extend(third.lines);
-        }
-        // Not how the simulator switches the machines off.
-        report
-            .lines
-            .retain(|line| line.at_us <= micros(end) || line.place == "checker");
-        report.lines.sort_by_key(|line| line.at_us);
-        report
     }
 }

@@ -2,67 +2,24 @@
 
 use super::bugs::SiteBug;
 use super::{LEASE, NAMES, Pair, topics, witness};
-use crate::cluster::operator::HOST;
-use crate::cluster::shell::{Printed, Shell};
-use crate::trace::Level;
 use cluster_types::site::{Failover, SiteRole};
 use scenarios::{Failure, failure};
 
 /// Attempts of a command that an election may interrupt.
 const TRIES: u32 = 3;
+/// The file for the changes that a fenced site has lost.
+const EXPORT: &str = "lost.jsonl";
 
 impl Pair {
-    /// Runs `seaworthy <line>`; returns its output, or its error.
-    pub(super) async fn command(&self, line: &str) -> Result<String, Failure> {
-        let third = self.chain.as_ref().map(|chain| &chain.cluster);
-        let clusters = Vec::from_iter(self.sites.iter().chain(third));
-        let shell = Shell::new(&clusters, self.storage.open())
-            .with_file("token", witness::token().unwrap_or_default());
-        self.recorder
-            .log(HOST, Level::Story, format!("seaworthy {line}"));
-        let began = self.recorder.now();
-        let Printed {
-            exit,
-            text: output,
-            json: files,
-        } = shell.run(line).await;
-        if let Some((chain, text)) = self
-            .chain
-            .as_ref()
-            .zip(files[super::chain::EXPORT].as_str())
-        {
-            chain.state().export = text.to_owned();
-        }
-        if let Some(text) = files["lost.jsonl"].as_str() {
-            self.pair_state().export = match self.bug {
-                Some(SiteBug::ExportWithoutDeletions) => text.replace("\"delete\"", "null"),
-                _ => text.to_owned(),
-            };
-        }
-        self.record_command(line, began, exit, &output);
-        match exit {
-            0 => Ok(output),
-            _ => Err(failure!("`{line}` failed: {}", output.trim())),
-        }
-    }
-
-    /// Runs a command that must fail, with `reason` in its error.
-    pub(super) async fn expect_refusal(&self, line: &str, reason: &str) -> Result<(), Failure> {
-        match self.command(line).await {
-            Err(error) if error.text.contains(reason) => Ok(()),
-            other => Err(failure!("`{line}` must fail with \"{reason}\": {other:?}")),
-        }
-    }
-
     /// For the reader of the run: the exit code may be that of a problem.
     pub(super) async fn show_status(&self, site: usize) {
         let line = format!("site status --context {}", NAMES[site]);
-        self.command(&line).await.ok();
+        self.command(&line).await;
     }
 
     /// For the page of the handbook: the status a few seconds after an incident has begun.
     pub(super) async fn look_at_standby(self) {
-        let (plan, standby) = (&self.sites[0].plan, 1 - self.pair_state().primary);
+        let (plan, standby) = (&self.cluster.plan, 1 - self.pair_state().primary);
         if plan.scenario.handbook && plan.seed <= crate::trace::symptom::SHOWN_SEED_MAX {
             madsim::time::sleep(std::time::Duration::from_secs(4)).await;
             self.show_status(standby).await;
@@ -81,20 +38,20 @@ impl Pair {
             line += &format!(" --mode lease --lease {LEASE:?}");
         }
         if self.witness.is_some() {
-            self.wait_for("the witness writes no token", witness::token)
-                .await?;
+            let token = self.wait_for("the witness writes no token", witness::token);
+            self.save_file("token", token.await?);
             line += &format!(" --witness {} --witness-token-file token", witness::ADDRESS);
         }
         if let Some(seconds) = self.settings.loss_max_s {
             line += &format!(" --auto-failover --max-loss {seconds}s");
         }
-        self.command(&line).await.map(drop)
+        self.command(&line).await.into_success().map(drop)
     }
 
     /// Returns what the command prints.
     pub(super) async fn fail_over(&self, to: usize, flags: &str) -> Result<Failover, Failure> {
         let line = format!("site failover --to {}{flags}", NAMES[to]);
-        let printed = self.command(&line).await?;
+        let printed = self.command(&line).await.into_success()?.text;
         let failover = self
             .wait_for("no leader", || self.site(to)?.state.failover)
             .await?;
@@ -120,10 +77,13 @@ impl Pair {
     }
 
     pub(super) async fn rejoin(&self, site: usize) -> Result<(), Failure> {
-        let line = format!("site rejoin --context {} --export lost.jsonl", NAMES[site]);
+        let line = format!("site rejoin --context {} --export {EXPORT}", NAMES[site]);
         for _ in 0..TRIES {
-            let is_done = self.command(&line).await.is_ok();
-            if is_done
+            let printed = self.command(&line).await;
+            if let Some(text) = printed.json[EXPORT].as_str() {
+                self.keep_export(text);
+            }
+            if printed.exit == 0
                 || self
                     .wait_for("no leader", || self.site(site))
                     .await?
@@ -136,5 +96,16 @@ impl Pair {
             }
         }
         Err(failure!(SitesEqual, "sites_differ: `{line}` fails"))
+    }
+
+    fn keep_export(&self, text: &str) {
+        let text = match self.bug {
+            Some(SiteBug::ExportWithoutDeletions) => text.replace("\"delete\"", "null"),
+            _ => text.to_owned(),
+        };
+        let lines = text
+            .lines()
+            .filter_map(|line| serde_json::from_str(line).ok());
+        self.pair_state().export = lines.collect();
     }
 }

@@ -2,7 +2,6 @@
 
 use super::load::Write;
 use super::{NAMES, Pair};
-use crate::cluster::operator::NoJournal;
 use crate::run::ending::RECOVERY_MAX;
 use base::error::Code;
 use base::types::Revision;
@@ -24,13 +23,9 @@ pub(super) async fn check(pair: &Pair, former: usize) -> Result<(), Failure> {
         return Ok(());
     };
     let host = format!("client-{}-{}", NAMES[former], pair.wall_ms());
-    let (env, tasks) = (pair.world.env(&host, NoJournal), TaskGroup::default());
-    let client = Client::with_options(
-        &env,
-        &tasks,
-        pair.endpoints(primary),
-        pair.sites[primary].access.client_options(),
-    );
+    let site = &pair.sites[primary];
+    let tasks = TaskGroup::default();
+    let client = site.client(&host, &tasks, site.access.client_options());
     resume_watch(pair, &client, &write).await?;
     tasks.stop().await;
     Ok(())

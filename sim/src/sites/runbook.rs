@@ -8,7 +8,7 @@ use scenarios::{Failure, failure};
 /// Returns before the forced failover, the only way that is left.
 pub(super) async fn primary_dead(pair: &Pair, standby: usize) -> Result<(), Failure> {
     let (primary, name) = (NAMES[1 - standby], NAMES[standby]);
-    pair.power_off(1 - standby).await;
+    pair.sites[1 - standby].power_off_managers().await;
     let steps = [
         (
             format!("cluster read-only on --timeout 2s --context {primary}"),
@@ -33,9 +33,9 @@ pub(super) async fn primary_alive(
     standby: usize,
 ) -> Result<Option<Failover>, Failure> {
     let read_only = |mode| format!("cluster read-only {mode} --context {}", NAMES[1 - standby]);
-    pair.command(&read_only("on")).await?;
+    pair.command(&read_only("on")).await.into_success()?;
     let printed = pair.fail_over(standby, " --wait 10s").await?;
-    pair.command(&read_only("off")).await?;
+    pair.command(&read_only("off")).await.into_success()?;
     Ok(Some(printed))
 }
 
@@ -55,7 +55,7 @@ pub(super) async fn split_brain(pair: &Pair, standby: usize) -> Result<(), Failu
 
 async fn refuse_all(pair: &Pair, steps: &[(String, &str)]) -> Result<(), Failure> {
     for (line, reason) in steps {
-        let refused = pair.expect_refusal(line, reason).await;
+        let refused = pair.command(line).await.into_refusal(reason);
         refused.map_err(|why| failure!(SiteFailover, "site_failover_wrong: {why}"))?;
     }
     pair.recorder.sometimes("steps of a runbook were refused");

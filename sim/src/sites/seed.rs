@@ -15,7 +15,7 @@ pub(super) async fn run(pair: &Pair, standby: usize) -> Result<(), Failure> {
         NAMES[1 - standby]
     );
     let seed = format!("site seed {place} {}", NAMES[standby]);
-    pair.command(&create).await?;
+    pair.command(&create).await.into_success()?;
     let status = || pair.leader(1 - standby).map(|primary| primary.status());
     let backed_up = pair
         .wait_for("the primary has no leader", status)
@@ -28,18 +28,19 @@ pub(super) async fn run(pair: &Pair, standby: usize) -> Result<(), Failure> {
         }
     }
     let refused = pair
-        .expect_refusal(&seed, "cannot continue this backup")
-        .await;
+        .command(&seed)
+        .await
+        .into_refusal("cannot continue this backup");
     refused.map_err(|why| failure!(SitesEqual, "sites_differ: {why}"))?;
-    pair.command(&create).await?;
+    pair.command(&create).await.into_success()?;
     let crash = async {
         pair.pause(0..500).await;
         if pair.draw(0..2) == 0 {
-            pair.crash_leader(standby).await;
+            pair.sites[standby].power_off_leader().await;
         }
     };
     // The copy over the link may end first, and is newer.
-    if tokio::join!(pair.command(&seed), crash).0.is_ok() {
+    if tokio::join!(pair.command(&seed), crash).0.exit == 0 {
         pair.recorder
             .sometimes("a standby got its keys from a backup");
         pair.show_status(standby).await;

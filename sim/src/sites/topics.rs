@@ -80,10 +80,7 @@ fn client(pair: &Pair, host: &str, site: usize, tasks: &TaskGroup) -> Client {
         sessions: false,
         ..pair.sites[site].access.client_options()
     };
-    let env = pair
-        .world
-        .env(&format!("{host}-{}", NAMES[site]), NoJournal);
-    Client::with_options(&env, tasks, pair.endpoints(site), options)
+    pair.sites[site].client(&format!("{host}-{}", NAMES[site]), tasks, options)
 }
 
 fn body<T: DeserializeOwned>(value: Value) -> T {
@@ -293,15 +290,12 @@ pub(super) async fn check(pair: &Pair, former: usize, primary: usize) -> Result<
     let is_forced = site.state.failover.is_some_and(is_forced);
     let printed = site.topics.takeover.as_ref().filter(|_| is_forced);
     let export = pair.pair_state().export.clone();
-    let export = export
-        .lines()
-        .filter_map(|line| serde_json::from_str(line).ok());
     let judge = Judge {
         pair,
         former,
         printed,
         contents,
-        export: export.collect(),
+        export,
     };
     judge.check_orders()?;
     judge.check_transactions()?;

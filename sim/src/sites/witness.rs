@@ -52,6 +52,14 @@ impl Pair {
         madsim::time::sleep(Duration::from_millis(1)).await;
     }
 
+    /// Ends it with the run, before the network does.
+    pub(super) fn stop_witness(&self) {
+        if let Some(node) = self.witness {
+            simdisk::disk(HOST).freeze();
+            Handle::current().kill(node);
+        }
+    }
+
     pub(super) fn power_on_witness(&self) {
         let Some(node) = self.witness.filter(|_| simdisk::disk(HOST).is_down()) else {
             return;

@@ -48,7 +48,7 @@ pub(crate) fn has_lost_quorum(
 }
 
 fn leader_state(cluster: &Cluster) -> Option<Arc<ClusterState>> {
-    Some(cluster.handle(&cluster.leader()?)?.cluster())
+    Some(cluster.leader_handle()?.cluster())
 }
 
 impl StreamClients {

@@ -130,10 +130,11 @@ impl Recorder {
         Recorder::new(self.lock().text_level, self.now)
     }
 
-    /// Takes over the hash, the lines and the failures of another cluster, which has ended.
+    /// Takes over the hash, the faults, the lines and the failures of a cluster that has ended.
     pub(crate) fn absorb(&self, other: &Recorder) {
         let (mut own, mut other) = (self.lock(), other.lock());
         own.hash.update(&other.hash.digest().to_le_bytes());
+        own.faults += other.faults;
         own.failures.extend_from_slice(other.oracle.violations());
         own.failures.append(&mut other.failures);
         own.lines.append(&mut other.lines);

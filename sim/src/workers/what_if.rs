@@ -460,7 +460,7 @@ async fn repeat(cluster: &Cluster, line: &str, mut tries: u32) -> Result<String,
 
 /// Whether the managers know what is down, and nothing more will happen by itself.
 fn is_quiet(cluster: &Cluster) -> bool {
-    let Some(leader) = cluster.leader().and_then(|name| cluster.handle(&name)) else {
+    let Some(leader) = cluster.leader_handle() else {
         return false;
     };
     let state = leader.cluster();
