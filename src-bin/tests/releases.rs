@@ -89,10 +89,12 @@ impl Release {
         fs::remove_file(self.home.path().join("log")).unwrap();
     }
 
-    /// The names and contents of all files in `folder`, as an archive without times.
+    /// The names and contents of all files in `folder`, as an archive without times. Every start
+    /// writes to the lock file, so that is left out.
     fn contents(&self, folder: &str) -> Vec<u8> {
         let mut tar = Command::new("tar");
-        tar.args(["--create", "--sort=name", "--mtime=@0", folder]);
+        tar.args(["--create", "--sort=name", "--mtime=@0"]);
+        tar.args(["--exclude=lock", folder]);
         let output = tar.current_dir(&self.home).output().unwrap();
         assert!(output.status.success());
         output.stdout

@@ -2,9 +2,8 @@
 //! processes.
 
 use crate::{
-    data_mount, dev, drill, has_command, init, machine, print_error, restore_env,
-    runtime, save_private, server, shim, site_drill, volume_image, volumes, wal, witness, worker,
-    write,
+    data_mount, dev, drill, has_command, init, machine, print_error, restore_env, runtime,
+    save_private, server, shim, site_drill, volume_image, volumes, wal, witness, worker, write,
 };
 use cli::HostCommand;
 use rt::real;

@@ -91,7 +91,9 @@ pub(crate) async fn heap_profile(call: ApiRequest) -> Result<Response, Error> {
 fn profiler(api: &Api) -> Result<Profiler, Error> {
     let why = "profiling needs a manager that runs in its own process, with a binary from the \
                packages or from `cargo build --features profiling`";
-    api.process.profiler.ok_or_else(|| no_profile(why.to_owned()))
+    api.process
+        .profiler
+        .ok_or_else(|| no_profile(why.to_owned()))
 }
 
 fn pprof_response(profile: Profile) -> Result<Response, Error> {
