@@ -1,4 +1,4 @@
-"""Without the machine's CA certificates, plain HTTP works, and HTTPS names the missing package."""
+"""Without the machine's CA certificates, errors name the missing package."""
 
 import http.server
 import json
@@ -51,7 +51,7 @@ def test_s3_needs_them_only_with_tls(install_certificates, plain_server):
     assert code and "install ca-certificates" in output, output
 
 
-def test_pulls_and_webhooks_need_them_only_with_tls(install_certificates, new_cluster, plain_server):
+def test_pulls_and_webhooks_name_the_package(install_certificates, new_cluster, plain_server):
     (machine,) = new_cluster(size=1)
     machine.cli(f"webhook set plain {plain_server}")
     machine.cli("webhook test plain", "accepted")
@@ -65,9 +65,10 @@ def test_pulls_and_webhooks_need_them_only_with_tls(install_certificates, new_cl
     Path("login.json").write_text(json.dumps({"auths": {host: {"auth": registry.AUTH}}}))
     machine.cli("secret create login --from-stdin < login.json")
     machine.cli(f"service create plain --image {host}/library/idle --registry-secret login")
-    machine.cli("service ls | grep plain", "1/1", seconds=90)
-
     machine.cli("service create secure --image idle")
-    machine.cli("service ps secure --output json", "install ca-certificates", seconds=90)
+    for name in "plain", "secure":
+        machine.cli(f"service ps {name} --output json", "install ca-certificates", seconds=90)
+
     install_certificates()
-    machine.cli("service ls | grep secure", "1/1", seconds=90)
+    for name in "plain", "secure":
+        machine.cli(f"service ls | grep {name}", "1/1", seconds=90)

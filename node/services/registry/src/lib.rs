@@ -42,10 +42,10 @@ const MANIFESTS: [&str; 4] = [
 #[derive(Clone)]
 struct Registries {
     file: Option<PathBuf>,
-    /// Clients with the credentials of one service. They are used instead of the file.
-    own: Option<Arc<Clients>>,
-    /// Clients for the current contents of that file. Created at the first pull, because many
-    /// workers never pull, and again when the file has changed.
+    /// The credentials of one service. They are used instead of the file.
+    own: Option<String>,
+    /// Clients for the current credentials. Created at the first pull, because many workers never
+    /// pull, and again when the file has changed.
     cached: Arc<Mutex<Option<Arc<Clients>>>>,
 }
 
@@ -61,7 +61,7 @@ struct Clients {
 impl Clients {
     /// Clients with the credentials in `text`. A client caches the credentials that it was given
     /// first.
-    fn new(text: String) -> Result<Self, String> {
+    fn new(text: String, credentials: Credentials) -> Result<Self, String> {
         let client = |protocol: ClientProtocol| {
             let config = ClientConfig {
                 protocol,
@@ -69,11 +69,15 @@ impl Clients {
                 read_timeout: Some(SILENCE),
                 ..ClientConfig::default()
             };
-            Client::try_from(config)
-                .map_err(|error| format!("cannot create an HTTP client for registries: {error}"))
+            // It fails only for lack of CA certificates, which it wants even for plain HTTP.
+            Client::try_from(config).map_err(|_| {
+                "cannot pull images, because this machine has no CA certificates: install \
+                 ca-certificates"
+                    .to_owned()
+            })
         };
         Ok(Clients {
-            credentials: credentials(&text)?,
+            credentials,
             text,
             secure: client(ClientProtocol::Https)?,
             plain: client(ClientProtocol::Http)?,
@@ -126,18 +130,19 @@ struct ImageClient {
 }
 
 impl Registries {
-    /// The clients for the current contents of the credentials file.
-    fn clients(&self) -> Result<Arc<Clients>, Error> {
-        if let Some(own) = &self.own {
-            return Ok(Arc::clone(own));
-        }
-        let text = read(self.file.as_deref()).map_err(Error::Unreachable)?;
+    /// The clients for the current credentials. Each pull tries again after an error.
+    fn clients(&self) -> Result<Arc<Clients>, String> {
+        let text = match &self.own {
+            Some(text) => text.clone(),
+            None => read(self.file.as_deref())?,
+        };
         let mut kept = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(clients) = kept.as_ref().filter(|clients| clients.text == text) {
             return Ok(Arc::clone(clients));
         }
-        let to_error = |why: String| Error::Unreachable(with_file_name(self.file.as_deref(), &why));
-        let clients = Arc::new(Clients::new(text).map_err(to_error)?);
+
+        let parsed = credentials(&text).map_err(|why| with_file_name(self.file.as_deref(), &why))?;
+        let clients = Arc::new(Clients::new(text, parsed)?);
         *kept = Some(Arc::clone(&clients));
         Ok(clients)
     }
@@ -174,7 +179,7 @@ impl Registries {
             let hint = "use host/name:tag or host/name@sha256:...";
             Error::Refused(format!("{image:?} is not an image reference: {hint}"))
         })?;
-        let clients = self.clients()?;
+        let clients = self.clients().map_err(Error::Unreachable)?;
         let registry = reference.resolve_registry();
         let client = if hosts.is_plain(registry) {
             clients.plain.clone()
@@ -192,10 +197,11 @@ impl Registries {
 
 impl ImagesDriver for Registries {
     fn with_credentials(&self, text: &str) -> Result<Images, String> {
-        let own = Some(Arc::new(Clients::new(text.to_owned())?));
+        credentials(text)?;
         Ok(Arc::new(Registries {
-            own,
-            ..self.clone()
+            file: None,
+            own: Some(text.to_owned()),
+            cached: Arc::default(),
         }))
     }
 
