@@ -17,13 +17,13 @@ pub(crate) use thief::steal_certificate;
 pub(crate) use tokens::{join_token, withhold_tokens};
 
 use crate::cluster::{Cluster, ProcessName};
+use crate::env::task::{JoinHandle, spawn};
 use crate::run::ending::{Attempt, Ending, RECOVERY_MAX, Workload};
 use crate::run::plan::Plan;
 use crate::run::report::Report;
 use base::config::TokenText;
 use futures::future::LocalBoxFuture;
 use identity::{Fingerprint, admin_key};
-use madsim::task::JoinHandle;
 use scenarios::{Auth, Failure, failure};
 use state::ClusterState;
 use std::collections::BTreeMap;
@@ -115,7 +115,7 @@ impl Access {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let task = madsim::task::spawn(task);
+        let task = spawn(task);
         self.lock().tasks.push(task);
     }
 

@@ -2,11 +2,11 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::operator::NoJournal;
+use crate::env::task::{JoinHandle, spawn};
 use crate::run::ending::{Attempt, Ending, Workload};
 use crate::run::endpoints;
 use crate::run::report::Report;
 use futures::future::LocalBoxFuture;
-use madsim::task::{JoinHandle, spawn};
 use scenarios::Action;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

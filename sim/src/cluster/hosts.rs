@@ -6,6 +6,7 @@
 use super::operator::NoJournal;
 use super::{Cluster, NodeKind, ProcessName, configs, get_shared, locked, set_shared};
 use crate::env::net::Owner;
+use crate::env::task::{spawn, spawn_on};
 use crate::planted::MachineBug;
 use crate::trace::Level;
 use access::TokenRole;
@@ -74,7 +75,7 @@ pub(crate) fn spawn_agent(cluster: &Cluster, name: &str) {
         return;
     }
     let mut host = SimHost::new(cluster, name);
-    drop(madsim::task::spawn(async move {
+    drop(spawn(async move {
         let (env, tasks, dir) = (host.env(Owner::Worker), TaskGroup::default(), host.dir());
         Agent::new(env, tasks, &dir).run(&mut host).await;
     }));
@@ -253,7 +254,7 @@ impl Host for SimHost {
             .tasks_node
             .as_ref()
             .expect("machines have workers");
-        let stopping = node.spawn(async move { cluster.disable(&process).await });
+        let stopping = spawn_on(&node, async move { cluster.disable(&process).await });
         Box::pin(async move {
             stopping.await.ok();
             Ok(())

@@ -22,6 +22,7 @@ use crate::cluster::configs::{config, founder, founder_names};
 use crate::cluster::join::JoinedManagers;
 use crate::cluster::levels::Levels;
 use crate::env::io_thread::SimIoThreads;
+use crate::env::task::spawn;
 use crate::env::world::SimWorld;
 use crate::keys::key_history::KeyHistory;
 use crate::oracle::fleet::FleetObserver;
@@ -238,7 +239,7 @@ impl Cluster {
                     }
                     if let Some(observer) = observer {
                         let states = running.handle.subscribe_cluster();
-                        drop(madsim::task::spawn(observer.follow(place.clone(), states)));
+                        drop(spawn(observer.follow(place.clone(), states)));
                     }
                 };
                 let objects = world.objects.open(&recorder);

@@ -16,6 +16,7 @@
 //! busy disk a fast job overtakes a slow one. The node's own tasks still start the jobs one after
 //! the other: a paused node starts none, but the current job ends.
 
+use crate::env::task::spawn;
 use crate::env::timer::Timer;
 use madsim::time::TimeHandle;
 use rand::Rng;
@@ -100,9 +101,7 @@ impl IoThreadsDriver for SimIoThreads {
         let (jobs, queue) = mpsc::channel(QUEUE_LEN_MAX);
         if self.threads {
             let (take_debt, powered) = (self.take_debt, Arc::clone(&self.powered));
-            drop(madsim::task::spawn(run_in_thread(
-                queue, take_debt, powered,
-            )));
+            drop(spawn(run_in_thread(queue, take_debt, powered)));
             return Arc::new(SimIoThread { name, jobs });
         }
         let charger = CostCharger {
@@ -112,11 +111,7 @@ impl IoThreadsDriver for SimIoThreads {
             last_cost_ns: 0,
             owed_ns: 0,
         };
-        drop(madsim::task::spawn(run(
-            queue,
-            charger,
-            self.powered.clone(),
-        )));
+        drop(spawn(run(queue, charger, self.powered.clone())));
         Arc::new(SimIoThread { name, jobs })
     }
 }

@@ -5,5 +5,6 @@ pub mod clock;
 pub mod io_thread;
 pub mod net;
 pub mod objects;
+pub(crate) mod task;
 pub mod timer;
 pub mod world;

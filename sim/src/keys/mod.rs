@@ -4,6 +4,7 @@ pub mod key_history;
 
 use crate::cluster::operator::{HOST, NoJournal};
 use crate::cluster::{Cluster, NodeKind};
+use crate::env::task::{JoinHandle, spawn, spawn_on};
 use crate::recovery::Copy;
 use crate::run::ending::{Attempt, Ending, Workload};
 use crate::run::report::Report;
@@ -11,7 +12,6 @@ use crate::run::{client_endpoint_names, endpoints};
 use base::types::Consistency;
 use client::Client;
 use futures::future::{LocalBoxFuture, join_all};
-use madsim::task::JoinHandle;
 use manager_api::Handle;
 use rand::Rng;
 use rt::{Env, TaskGroup};
@@ -78,7 +78,7 @@ impl Keys {
             cluster: cluster.clone(),
             history,
             groups,
-            polling: madsim::task::spawn(key_history::poll_nodes(cluster.clone())),
+            polling: spawn(key_history::poll_nodes(cluster.clone())),
             stopped: Duration::ZERO,
             snapshot: None,
             snapshot_at: Duration::ZERO,
@@ -313,5 +313,5 @@ fn on_new_host(cluster: &Cluster, host: &str, start: impl FnOnce(Env) + Send + '
         .create_node()
         .name(host)
         .build();
-    node.spawn(async move { start(env) });
+    spawn_on(&node, async move { start(env) });
 }

@@ -8,10 +8,10 @@ mod model;
 mod operator;
 
 use crate::cluster::Cluster;
+use crate::env::task::{JoinHandle, spawn};
 use crate::run::ending::{Attempt, Ending, Workload};
 use crate::run::report::Report;
 use futures::future::LocalBoxFuture;
-use madsim::task::{JoinHandle, spawn_local};
 use model::Model;
 use operator::Operator;
 use scenarios::MachineOperation;
@@ -43,7 +43,7 @@ impl Machines {
     pub(crate) fn start(cluster: &Cluster, done: &Arc<AtomicBool>) -> Self {
         Machines {
             cluster: cluster.clone(),
-            running: spawn_local(Operator::new(cluster, done).run()),
+            running: spawn(Operator::new(cluster, done).run()),
             model: None,
         }
     }

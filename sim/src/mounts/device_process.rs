@@ -9,6 +9,7 @@ use super::Host;
 use super::file_system::{FileSystem, PageCache};
 use super::storage_process::DEVICES_ADDRESS;
 use crate::env::net::Owner;
+use crate::env::task::spawn_on;
 use crate::trace::Level;
 use crate::workers::volume_data::Commit;
 use base::sync::lock;
@@ -64,7 +65,7 @@ impl DeviceProcess {
         }));
         let this = process.clone();
         this.log(format!("attaches {:?}", this.0.config));
-        drop(host.machine.node().spawn(async move {
+        drop(spawn_on(host.machine.node(), async move {
             tokio::select! {
                 biased; // A process that has ended does nothing more.
                 () = this.wait_for(has_ended) => {}
@@ -242,7 +243,7 @@ impl DeviceProcess {
         &self,
         work: impl Future<Output = Result<(), device::Error>> + Send + 'static,
     ) -> Outcome<()> {
-        let running = self.0.host.machine.node().spawn(work);
+        let running = spawn_on(self.0.host.machine.node(), work);
         Box::pin(async move {
             let result = running.await.unwrap_or(Err(device::Error::Closed));
             result.map_err(|error| error.to_string())

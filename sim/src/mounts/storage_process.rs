@@ -2,6 +2,7 @@
 
 use super::Host;
 use crate::env::net::Owner;
+use crate::env::task::spawn_on;
 use crate::trace::Level;
 use base::sync::lock;
 use madsim::runtime::Handle;
@@ -64,7 +65,7 @@ impl StorageProcess {
         recorder.log(&host.name, Level::Story, "starts its storage process");
         let node = Handle::current().create_node().name("storage").build();
         let (sigterm, signals) = watch::channel(());
-        drop(node.spawn(run(host.clone(), setup, signals)));
+        drop(spawn_on(&node, run(host.clone(), setup, signals)));
         let (host, node) = (host.clone(), node.id());
         *lock(&mounts.storage) = Some(StorageProcess {
             host,

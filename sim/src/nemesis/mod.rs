@@ -11,6 +11,7 @@ pub(crate) use schedule::Schedule;
 use crate::access;
 use crate::cluster::join;
 use crate::cluster::{Cluster, NodeKind};
+use crate::env::task::spawn;
 use crate::run::plan::{PlannedStep, seconds};
 use crate::streams::StreamObserver;
 use crate::trace::Level;
@@ -444,7 +445,7 @@ impl Faults {
                 self.with_rng(|rng| CrashMode::ALL[rng.random_range(0..CrashMode::ALL.len())]);
             let share = self.with_rng(|rng| rng.random_range(0.5..1.0));
             let in_a_sync = self.with_rng(|rng| rng.random_bool(0.5)) && self.trigger.is_none();
-            ends.push(madsim::task::spawn(async move {
+            ends.push(spawn(async move {
                 if cluster.is_stopped(&name) {
                     return;
                 }

@@ -6,13 +6,13 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::operator::{HOST, NoJournal};
+use crate::env::task::{JoinHandle, spawn};
 use crate::run::ending::{Attempt, Ending, Workload};
 use crate::run::report::Report;
 use api_types::cluster::{HealthStatus, ManagersHealthAnswer};
 use api_types::conditions::{ConditionKind, HealthCondition, Severity, Subject};
 use client::Client;
 use futures::future::LocalBoxFuture;
-use madsim::task::JoinHandle;
 use madsim::time;
 use rt::TaskGroup;
 use std::collections::BTreeMap;
@@ -164,7 +164,7 @@ pub(crate) struct Health {
 
 impl Health {
     pub(crate) fn start(cluster: &Cluster, clients: Clients) -> Self {
-        let watching = madsim::task::spawn(watch(cluster.clone(), clients));
+        let watching = spawn(watch(cluster.clone(), clients));
         Health {
             cluster: cluster.clone(),
             watching,

@@ -11,12 +11,12 @@
 
 use super::health;
 use crate::cluster::{Cluster, locked, operator};
+use crate::env::task::{JoinHandle, spawn};
 use crate::planted::MachineBug;
 use crate::run::ending::{Attempt, Ending, Workload, eventually};
 use crate::run::report::Report;
 use crate::trace::{Level, Recorder};
 use futures::future::LocalBoxFuture;
-use madsim::task::{JoinHandle, spawn};
 use madsim::time::sleep;
 use rand::Rng;
 use rt::net::BoxFuture;

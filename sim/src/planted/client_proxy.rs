@@ -4,6 +4,7 @@
 //! Edits keep the length wherever another part of the message depends on it. Request bodies pass
 //! unchanged.
 
+use crate::env::task::spawn;
 use bytes::{Bytes, BytesMut};
 use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Net, Stream};
@@ -95,7 +96,7 @@ impl Listener for ProxyListener {
         Box::pin(async move {
             let (stream, from) = accepted.await?;
             let (near, far) = tokio::io::duplex(PIPE_BYTES);
-            drop(madsim::task::spawn(async move {
+            drop(spawn(async move {
                 // If one end closes or fails, the proxy closes the other.
                 drop(pass(far, stream, editor).await);
             }));

@@ -2,6 +2,7 @@
 //! reads requests and answers, and changes some into what a broker with the bug would have
 //! understood or sent.
 
+use crate::env::task::spawn;
 use bytes::{Bytes, BytesMut};
 use kafka::apis::{
     API_VERSIONS, Api, CREATE_TOPICS, FETCH, HEARTBEAT, JOIN_GROUP, OFFSET_COMMIT, PRODUCE,
@@ -98,7 +99,7 @@ impl Listener for ProxyListener {
         Box::pin(async move {
             let (stream, from) = accepted.await?;
             let (near, far) = tokio::io::duplex(PIPE_BYTES);
-            drop(madsim::task::spawn(async move {
+            drop(spawn(async move {
                 // If one end closes or fails, the proxy closes the other.
                 drop(pass(far, stream, editor).await);
             }));

@@ -7,6 +7,7 @@
 //! simulated network.
 
 use super::data_dir::flipped;
+use crate::env::task::spawn;
 use bytes::{Bytes, BytesMut};
 use control::forwarded::{PeerRequest, PeerResponse};
 use replica::message::RaftMessage;
@@ -175,7 +176,7 @@ enum Side {
 /// Puts a proxy on `stream`. It ends when either end does, and with the node.
 fn proxied(stream: Stream, connection: PeerProxyConnection, side: Side) -> Stream {
     let (near, far) = tokio::io::duplex(PIPE_BYTES);
-    drop(madsim::task::spawn(async move {
+    drop(spawn(async move {
         // If one end closes or fails, the proxy closes the other, as the tasks of a node expect.
         drop(pass(far, stream, connection, side).await);
     }));

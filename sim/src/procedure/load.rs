@@ -2,6 +2,7 @@
 
 use super::{Run, script};
 use crate::cluster::operator::NoJournal;
+use crate::env::task::spawn;
 use crate::run::endpoints;
 use client::{Client, Options, WriteOptions};
 use rt::TaskGroup;
@@ -44,7 +45,7 @@ impl Load {
         for number in 1..=run.cluster.plan.clients {
             let host = format!("{prefix}{number}");
             let writer = write_repeatedly(run.clone(), load.clone(), host, managers.to_vec());
-            madsim::task::spawn(writer);
+            spawn(writer);
         }
         load
     }

@@ -24,6 +24,7 @@ pub mod script;
 pub(crate) use checks::read_keys;
 
 use crate::cluster::Cluster;
+use crate::env::task::spawn;
 use crate::env::world::SimWorld;
 use crate::procedure::script::Script;
 use crate::run::ending::RECOVERY_MAX;
@@ -123,7 +124,7 @@ impl Run {
                 | Procedure::Restart
                 | Procedure::Upgrade
         ) {
-            madsim::task::spawn(holder::claim_repeatedly(self.clone()));
+            spawn(holder::claim_repeatedly(self.clone()));
         }
         self.pause(500..1_500).await;
         match procedure {

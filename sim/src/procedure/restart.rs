@@ -2,6 +2,7 @@
 
 use super::load::Load;
 use super::{POLL_INTERVAL, Run, checks};
+use crate::env::task::spawn;
 use crate::run::ending::RECOVERY_MAX;
 use crate::trace::Level;
 use base::feature_level::{MAX, MIN};
@@ -186,7 +187,7 @@ async fn one_at_a_time(
             madsim::time::sleep(POLL_INTERVAL).await;
         }
     };
-    let supervisor = madsim::task::spawn(crate::run::supervise(run.cluster.clone()));
+    let supervisor = spawn(crate::run::supervise(run.cluster.clone()));
     tokio::select! {
         biased; // A violation counts, also at the very end.
         failure = watch => return Err(failure),

@@ -9,6 +9,7 @@ use super::{Copy, run, run_until};
 use crate::cluster::Cluster;
 use crate::cluster::operator::{HOST, NoJournal};
 use crate::cluster::shell::{STORAGE, Shell};
+use crate::env::task::{JoinHandle, spawn};
 use crate::run::ending::{Attempt, Ending, Workload, eventually};
 use crate::run::endpoints;
 use crate::run::report::Report;
@@ -19,7 +20,6 @@ use backup::Manifest;
 use backup::topics::StoredTopics;
 use client::Client;
 use futures::future::{LocalBoxFuture, join};
-use madsim::task::{JoinHandle, spawn_local};
 use madsim::time::sleep;
 use rand::Rng;
 use rand::seq::IndexedRandom;
@@ -84,8 +84,8 @@ impl Backups {
         });
         let schedule = Schedule::draw(&operator).await?;
         let working = match schedule.clone() {
-            Some(schedule) => spawn_local(schedule.disturb(Arc::clone(done))),
-            None => spawn_local(Rc::clone(&operator).work(Arc::clone(done))),
+            Some(schedule) => spawn(schedule.disturb(Arc::clone(done))),
+            None => spawn(Rc::clone(&operator).work(Arc::clone(done))),
         };
         Ok(Backups {
             operator,
@@ -107,7 +107,7 @@ impl Workload for Backups {
             self.finishing = self
                 .schedule
                 .take()
-                .map(|schedule| spawn_local(schedule.finish()));
+                .map(|schedule| spawn(schedule.finish()));
         })
     }
 

@@ -5,13 +5,13 @@ use super::storage::MemoryStorage;
 use super::{Copy, manager, run, separate, start_cluster};
 use crate::cluster::Cluster;
 use crate::cluster::shell::Shell;
+use crate::env::task::{JoinHandle, spawn};
 use crate::run::ending::{Attempt, Ending, RECOVERY_MAX, Workload, eventually};
 use crate::run::report::Report;
 use base::knobs::Knobs;
 use cluster_types::site::{Site, SiteRole};
 use fleet::{Command, PutCondition};
 use futures::future::LocalBoxFuture;
-use madsim::task::{JoinHandle, spawn_local};
 use madsim::time::{sleep, timeout};
 use rand::Rng;
 use rand::seq::IndexedRandom;
@@ -84,8 +84,8 @@ impl Standby {
                 4..7 if may_yield => Failover::Planned,
                 _ => Failover::CaughtUp,
             },
-            faults: spawn_local(pair.clone().disturb(pairing_delay, Arc::clone(done))),
-            checker: spawn_local(claims::watch(
+            faults: spawn(pair.clone().disturb(pairing_delay, Arc::clone(done))),
+            checker: spawn(claims::watch(
                 source.clone(),
                 pair.standby.clone(),
                 claims::Cuts::clone(&cuts),
@@ -214,7 +214,7 @@ impl Pair {
         while !done.load(Ordering::Relaxed) {
             sleep(Duration::from_millis(rng.random_range(1..100))).await;
             if source.plan.workers == 0 && rng.random_bool(0.4) {
-                spawn_local(change_catalog(source.clone(), rng.random()));
+                spawn(change_catalog(source.clone(), rng.random()));
             }
             if rng.random_bool(reset_share) {
                 for host in source.manager_names() {

@@ -2,10 +2,10 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::operator::NoJournal;
+use crate::env::task::{JoinHandle, spawn};
 use crate::traffic::caller::HOST;
 use crate::traffic::{Application, Order, floating_ip};
 use base::sync::lock;
-use madsim::task::{JoinHandle, spawn};
 use madsim::time::{sleep, timeout};
 use proxy::table::DOMAIN;
 use rehearsal::{

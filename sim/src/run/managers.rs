@@ -3,11 +3,11 @@
 use super::ending::{Attempt, Ending, Workload};
 use super::report::Report;
 use crate::cluster::{Cluster, join, levels, setup};
+use crate::env::task::{JoinHandle, spawn};
 use crate::oracle::checks;
 use crate::oracle::leader_watch::{self, LeaderWatch};
 use base::types::Index;
 use futures::future::{LocalBoxFuture, join_all};
-use madsim::task::{JoinHandle, spawn};
 use scenarios::failure;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -11,6 +11,7 @@ pub mod plan;
 pub mod report;
 
 use crate::cluster::{Cluster, setup};
+use crate::env::task::spawn;
 use crate::env::world::SimWorld;
 use crate::keys::Keys;
 use crate::nemesis::{Faults, Schedule};
@@ -108,7 +109,7 @@ fn virtual_now() -> Duration {
 /// The run, inside the simulation.
 async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> Report {
     // Simulated threads run only when this task schedules them.
-    madsim::task::spawn(simdisk::pump());
+    spawn(simdisk::pump());
     let net_recorder = recorder.clone();
     let trace: crate::env::net::NetTrace = Arc::new(move |_, note| {
         net_recorder.log("net", Level::Detail, format!("{note:?}"));
@@ -228,7 +229,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     // next.
     let stacks = GeneratedStacks::start(cluster, &done).await;
     let start = recorder.now();
-    let supervisor = madsim::task::spawn(supervise(cluster.clone()));
+    let supervisor = spawn(supervise(cluster.clone()));
     let key_history = recorder.read(|recorded| recorded.clients.clone());
     let streams = plan.streams.then(|| Streams::start(cluster, &done));
     let observer = streams.as_ref().map(|streams| streams.observer.clone());

@@ -3,6 +3,7 @@
 use super::checks::{self, Data};
 use super::{NAMES, Pair};
 use crate::cluster::Cluster;
+use crate::env::task::spawn;
 use crate::run::ending::RECOVERY_MAX;
 use crate::run::set_limits;
 use crate::trace::Level;
@@ -59,7 +60,7 @@ impl Chain {
         let standby = 1 - pair.pair_state().primary;
         self.state().primary = 1 - standby;
         self.follow(pair, standby).await?;
-        madsim::task::spawn(self.clone().watch(pair.clone()));
+        spawn(self.clone().watch(pair.clone()));
         let failure = failure!(SitesEqual, "sites_differ: the follower gets no copy");
         pair.wait_for(failure.clone(), || self.site()?.synced_ms)
             .await?;

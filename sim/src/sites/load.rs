@@ -1,6 +1,7 @@
 //! The clients of a site. They never move to the other site: they write whenever theirs lets them.
 
 use super::{NAMES, Pair};
+use crate::env::task::spawn;
 use base::error::Error;
 use client::{Client, Options, Retry, WriteOptions};
 use fleet::{Command, PutCondition};
@@ -23,7 +24,7 @@ pub(super) struct Write {
 
 pub(super) fn start(pair: &Pair, site: usize) {
     let (pair, host) = (pair.clone(), format!("client-{}", NAMES[site]));
-    madsim::task::spawn(async move {
+    spawn(async move {
         let options = Options {
             timeout: Duration::from_secs(1),
             retry: Retry::never(),

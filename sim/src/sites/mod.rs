@@ -20,6 +20,7 @@ mod topics;
 mod witness;
 
 use crate::cluster::Cluster;
+use crate::env::task::spawn;
 use crate::env::world::SimWorld;
 use crate::procedure::script::Script;
 use crate::run::plan::Plan;
@@ -145,7 +146,7 @@ impl Pair {
         self.pair("").await?;
         load::start(self, 1);
         topics::start(self, 1);
-        madsim::task::spawn(self.clone().watch_roles_and_clocks());
+        spawn(self.clone().watch_roles_and_clocks());
         self.settle().await?;
         if let Some(chain) = &self.chain {
             chain.join(self, delay).await?;
@@ -157,7 +158,7 @@ impl Pair {
                     .into(),
             );
         }
-        madsim::task::spawn(bugs::inject(self.clone()));
+        spawn(bugs::inject(self.clone()));
         for choices in sites.incidents.iter().filter(|choices| !choices.is_empty()) {
             let incident = self.pick(choices);
             self.linger(1_000..2_500).await;
@@ -167,7 +168,7 @@ impl Pair {
                 format!("— {}", incidents::describe(incident)),
             );
             self.recorder.count_fault();
-            let looking = madsim::task::spawn(self.clone().look_at_standby());
+            let looking = spawn(self.clone().look_at_standby());
             let (printed, ()) = tokio::join!(incidents::run(self, incident), chain::disturb(self));
             looking.abort();
             let printed = printed?;

@@ -5,6 +5,7 @@
 
 use super::{NAMES, Pair};
 use crate::cluster::operator::NoJournal;
+use crate::env::task::spawn;
 use crate::run::ending::eventually;
 use api_types::Call;
 use api_types::operations::{
@@ -70,8 +71,8 @@ pub(super) fn start(pair: &Pair, site: usize) {
     if !pair.settings.topics {
         return;
     }
-    madsim::task::spawn(produce(pair.clone(), site));
-    madsim::task::spawn(transact(pair.clone(), site));
+    spawn(produce(pair.clone(), site));
+    spawn(transact(pair.clone(), site));
 }
 
 fn client(pair: &Pair, host: &str, site: usize, tasks: &TaskGroup) -> Client {

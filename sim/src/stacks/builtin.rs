@@ -7,6 +7,7 @@
 //! - `builtin_unreachable`: a container cannot use them after the faults.
 
 use crate::cluster::{Cluster, operator};
+use crate::env::task::{JoinHandle, spawn};
 use crate::run::ending::{Attempt, Ending, Workload, eventually};
 use crate::run::report::Report;
 use base64::Engine;
@@ -17,7 +18,6 @@ use kafka::apis::{FETCH, METADATA, PRODUCE};
 use kafka::messages::cluster::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use kafka::messages::records::*;
 use kafka::wire::{Reader, Wire, Writer};
-use madsim::task::{JoinHandle, spawn_local};
 use madsim::time::{sleep, timeout};
 use rt::Stream;
 use scenarios::{Failure, failure};
@@ -81,7 +81,7 @@ impl Builtins {
         }
         let writers = apps
             .iter()
-            .map(|app| spawn_local(Rc::clone(app).run(Arc::clone(done))))
+            .map(|app| spawn(Rc::clone(app).run(Arc::clone(done))))
             .collect();
         Builtins { apps, writers }
     }

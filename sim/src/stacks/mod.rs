@@ -20,6 +20,7 @@ mod transfers;
 mod users;
 
 use crate::cluster::Cluster;
+use crate::env::task::{JoinHandle, spawn};
 use crate::run::ending::{Attempt, Ending, Workload};
 use crate::run::plan::PlannedStep;
 use crate::run::report::Report;
@@ -27,7 +28,6 @@ use crate::workers::{self, newest, state_file, volume_data};
 use api_types::balancer::{Balancer, BalancerRequest};
 use api_types::operations::SetBalancer;
 use futures::future::{LocalBoxFuture, join_all};
-use madsim::task::{JoinHandle, spawn_local};
 use operator::Operator;
 use rand::Rng;
 use scenarios::{Action, Failure, failure};
@@ -82,8 +82,8 @@ impl GeneratedStacks {
         }
         let users = Rc::new(Users::new(Rc::clone(&operator), scale));
         let clients = vec![
-            spawn_local(Rc::clone(&operator).run(scale, Arc::clone(done))),
-            spawn_local(Rc::clone(&users).run(Arc::clone(done))),
+            spawn(Rc::clone(&operator).run(scale, Arc::clone(done))),
+            spawn(Rc::clone(&users).run(Arc::clone(done))),
         ];
         Some(GeneratedStacks {
             operator,

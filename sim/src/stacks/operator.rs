@@ -4,6 +4,7 @@
 use super::transfers::Archive;
 use crate::cluster::Cluster;
 use crate::cluster::operator::{self, HOST, NoJournal};
+use crate::env::task::spawn;
 use crate::run::{client_endpoint_names, endpoints};
 use crate::trace::Level;
 use api_types::etag::{ETag, IfMatch};
@@ -503,7 +504,7 @@ impl Operator {
     /// The next request takes the endpoints and the credentials that the cluster has then.
     pub(super) fn disconnect(&self) {
         if let Some((_, tasks, _)) = self.client.take() {
-            drop(madsim::task::spawn(async move { tasks.stop().await }));
+            drop(spawn(async move { tasks.stop().await }));
         }
     }
 }

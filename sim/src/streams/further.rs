@@ -1,6 +1,6 @@
 //! The topics and clients of [`scenarios::Streams`], and members that come and go.
 
-use super::observer::{StreamObserver, spawn_on};
+use super::observer::{StreamObserver, spawn_on_new_host};
 use super::{SESSION_MS, StreamClients};
 use madsim::time;
 use rand::Rng;
@@ -91,7 +91,7 @@ impl StreamObserver {
             let life = Duration::from_millis(rng.random_range(50..3_000)).min(end - now);
             let (mut member, recorder) = (self.member(&name), self.recorder.clone());
             let leaves_at = now + life.mul_f64(rng.random_range(0.3..1.7));
-            guests.push(spawn_on(&name, async move {
+            guests.push(spawn_on_new_host(&name, async move {
                 let staying = member.stay(WIDE, || recorder.now() >= leaves_at);
                 recorder.sometimes(match time::timeout(life, staying).await {
                     Ok(()) => "a member left its group",

@@ -21,7 +21,7 @@ pub(crate) use replicas::has_lost_quorum;
 
 use crate::cluster::Cluster;
 use crate::cluster::operator::NoJournal;
-use madsim::task::JoinHandle;
+use crate::env::task::JoinHandle;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use replicas::batches_on_disk;
@@ -330,7 +330,7 @@ impl StreamClients {
     }
 
     fn spawn(&mut self, host: &str, work: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.push(observer::spawn_on(host, work));
+        self.tasks.push(observer::spawn_on_new_host(host, work));
     }
 
     /// Waits until all clients have stopped.

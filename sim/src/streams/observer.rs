@@ -4,11 +4,11 @@
 use super::{StreamClients, address};
 use crate::cluster::Cluster;
 use crate::cluster::operator::NoJournal;
+use crate::env::task::{JoinHandle, spawn_on};
 use crate::run::report::Report;
 use base::types::{GroupId, NodeId};
 use kafka::messages::cluster::{MetadataRequest, MetadataResponse};
 use madsim::runtime::Handle;
-use madsim::task::JoinHandle;
 use madsim::time;
 use scenarios::Topic;
 use std::collections::BTreeSet;
@@ -56,7 +56,10 @@ impl StreamClients {
             self.spawn("prober", observer.clone().probe(Arc::clone(done)));
         }
         if observer.expects(&["under_replicated", "stray_replicas", "replicas_restored_ms"]) {
-            drop(spawn_on("monitor", observer.clone().sample_repeatedly()));
+            drop(spawn_on_new_host(
+                "monitor",
+                observer.clone().sample_repeatedly(),
+            ));
         }
         observer
     }
@@ -246,13 +249,10 @@ pub(crate) fn is_moving(partition: &Partition) -> bool {
     BTreeSet::from_iter(&partition.replicas) != BTreeSet::from_iter(&partition.voters)
 }
 
-pub(super) fn spawn_on(
+pub(super) fn spawn_on_new_host(
     host: &str,
     work: impl Future<Output = ()> + Send + 'static,
 ) -> JoinHandle<()> {
-    Handle::current()
-        .create_node()
-        .name(host)
-        .build()
-        .spawn(work)
+    let node = Handle::current().create_node().name(host).build();
+    spawn_on(&node, work)
 }

@@ -6,6 +6,7 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::operator::NoJournal;
+use crate::env::task::{spawn, spawn_on};
 use client::{Client, Options};
 use rt::TaskGroup;
 use scenarios::Alerts;
@@ -193,7 +194,7 @@ impl Monitor {
         let executor = madsim::runtime::Handle::current();
         let node = executor.create_node().name(HOST).build();
         let reading = self.clone().read_repeatedly(clusters);
-        drop(node.spawn(reading));
+        drop(spawn_on(&node, reading));
     }
 
     async fn read_repeatedly(self, clusters: Vec<Watched>) {
@@ -214,7 +215,7 @@ impl Monitor {
                 .iter()
                 .map(|target| {
                     let (client, target) = (client.clone(), target.clone());
-                    madsim::task::spawn(async move {
+                    spawn(async move {
                         let page = read_page(&client, &target.endpoint);
                         let page = madsim::time::timeout(SCRAPE_TIMEOUT, page).await;
                         (target, page.ok().flatten())

@@ -2,6 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::operator;
+use crate::env::task::spawn;
 use crate::oracle::health;
 use crate::run::plan::PlannedStep;
 use api_types::conditions::{ConditionKind, HealthCondition};
@@ -78,7 +79,7 @@ impl Symptoms {
         let looks = self
             .clone()
             .look(cluster.clone(), step.text.clone(), Arc::clone(&is_over));
-        drop(madsim::task::spawn(looks));
+        drop(spawn(looks));
         fault.await;
         is_over.store(true, Ordering::Relaxed);
     }

@@ -7,8 +7,8 @@ use super::exchange::{Link, Order};
 use super::http::Connection;
 use super::lock;
 use crate::cluster::Cluster;
+use crate::env::task::{JoinHandle, spawn};
 use crate::trace::Level;
-use madsim::task::JoinHandle;
 use rt::{Clock, Net};
 use scenarios::{Caller, Failure, Ingress, failure};
 use service::Spec;
@@ -48,7 +48,7 @@ impl CallLog {
 
 /// Starts all callers. They end after `done`, with their last call.
 pub fn start_callers(cluster: &Cluster, done: &Arc<AtomicBool>) -> Vec<JoinHandle<()>> {
-    let start = |client: Client| madsim::task::spawn(Arc::new(client).run(Arc::clone(done)));
+    let start = |client: Client| spawn(Arc::new(client).run(Arc::clone(done)));
     clients(cluster).into_iter().map(start).collect()
 }
 
@@ -155,14 +155,12 @@ impl Client {
 
     async fn run(self: Arc<Self>, done: Arc<AtomicBool>) {
         if self.caller.balancer {
-            drop(madsim::task::spawn(
-                Arc::clone(&self).check_health(Arc::clone(&done)),
-            ));
+            drop(spawn(Arc::clone(&self).check_health(Arc::clone(&done))));
         }
         let (mut calls, mut next) = (Vec::new(), self.clock.now());
         while !done.load(Ordering::Relaxed) {
             let turn = calls.len();
-            calls.push(madsim::task::spawn(Arc::clone(&self).call(turn)));
+            calls.push(spawn(Arc::clone(&self).call(turn)));
             next = next.plus(Duration::from_secs(1) / self.per_second());
             self.clock.sleep_until(next).await;
         }

@@ -4,6 +4,7 @@
 //! has left behind must be reset before the address is used again or released.
 
 use super::lock;
+use crate::env::task::spawn;
 use crate::trace::Recorder;
 use madsim::time::sleep;
 use proxy::forwarding::is_reset;
@@ -40,7 +41,7 @@ impl Flows {
     pub(super) fn forward(&self, to: Ipv4Addr, mut client: DuplexStream, mut server: Stream) {
         self.recorder.sometimes("the kernel forwarded a connection");
         let mut reset = lock(&self.resets).entry(to).or_default().subscribe();
-        drop(madsim::task::spawn(async move {
+        drop(spawn(async move {
             let resetting = async {
                 reset.changed().await.ok();
                 sleep(RESET_DELAY).await;

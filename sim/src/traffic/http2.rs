@@ -1,6 +1,7 @@
 //! The messages of [`super::http`] over HTTP/2. Each body ends with trailers, as in gRPC.
 
 use super::http::{Framing, Head, invalid};
+use crate::env::task::spawn;
 use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::server::SendResponse;
@@ -14,7 +15,7 @@ const TRAILER: &str = "grpc-status";
 /// The connection ends with the last clone of the result.
 pub(super) async fn handshake(stream: Stream) -> io::Result<SendRequest<Bytes>> {
     let (sender, driver) = h2::client::handshake(stream).await.map_err(Error::other)?;
-    drop(madsim::task::spawn(driver));
+    drop(spawn(driver));
     Ok(sender)
 }
 

@@ -7,6 +7,7 @@ use super::proxy_process::ProxyProcess;
 use super::task::{Program, Server};
 use super::{Application, Pool, Traffic, lock};
 use crate::cluster::Cluster;
+use crate::env::task::spawn_on;
 use crate::env::world::SimWorld;
 use madsim::runtime::NodeHandle;
 use rt::{Clock, Env, Net, Spawner};
@@ -100,7 +101,7 @@ impl Programs {
             program,
         });
         state.servers.insert(process, Arc::clone(&server));
-        drop(self.node.spawn(async move {
+        drop(spawn_on(&self.node, async move {
             tokio::select! {
                 biased; // A process that has ended sends nothing more.
                 () = ended => {}

@@ -8,6 +8,7 @@ use super::floating_ip::Kernel;
 use super::forwarding::Flows;
 use super::{Traffic, lock};
 use crate::env::net::Network;
+use crate::env::task::{spawn, spawn_on};
 use crate::trace::Level;
 use api_types::traffic::WorkerTraffic;
 use identity::{Credentials, Fingerprint};
@@ -56,7 +57,7 @@ impl ProxyProcess {
         let (tables, followed) = watch::channel(Arc::default());
         let (has_ended, mut killed) = watch::channel(false);
         let running = proxy.clone().run(followed);
-        drop(node.spawn(async move {
+        drop(spawn_on(&node, async move {
             tasks.spawn(running);
             killed.changed().await.ok();
             tasks.stop().await;
@@ -143,7 +144,7 @@ impl ProxyHandle for ProxyProcess {
     fn follow_auth(&self, mut auth: watch::Receiver<Auth>) {
         let this = self.clone();
         auth.mark_changed();
-        drop(madsim::task::spawn(async move {
+        drop(spawn(async move {
             while auth.changed().await.is_ok() {
                 this.install(auth.borrow_and_update().clone());
             }

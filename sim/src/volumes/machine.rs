@@ -3,6 +3,7 @@
 use super::{Shared, host_name};
 use crate::env::io_thread::{SimIoThreads, slow_down_some_syncs};
 use crate::env::net::Owner;
+use crate::env::task::{spawn, spawn_on};
 use crate::mounts::Journal;
 use crate::oracle::polls::{PollCounter, TaskCounts};
 use crate::trace::Level;
@@ -175,7 +176,7 @@ impl Machine {
             exited,
             tasks,
         });
-        drop(node.spawn(async move {
+        drop(spawn_on(&node, async move {
             let result = run(&shared, number, spawner, sigterm).await;
             shared.recorder.log(
                 &host_name(number),
@@ -214,7 +215,7 @@ async fn run(
         dir: storage_dir(machine),
         credentials_dir: storage_dir(machine),
     };
-    drop(madsim::task::spawn(relay(Arc::clone(shared), machine, net)));
+    drop(spawn(relay(Arc::clone(shared), machine, net)));
     let stop = async move { sigterm.notified().await };
     storage::run(setup, stop).await.map_err(io::Error::other)
 }

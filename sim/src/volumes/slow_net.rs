@@ -2,6 +2,7 @@
 //! hardly ever overtake a read, and an old writer would learn of its successor before it matters.
 
 use super::Shared;
+use crate::env::task::spawn;
 use base::sync::lock;
 use madsim::time::sleep;
 use rand::Rng;
@@ -36,7 +37,7 @@ impl NetDriver for SlowNet {
         Box::pin(async move {
             let storage = net.inner.connect(&address).await?;
             let (near, far) = tokio::io::duplex(64 << 10);
-            drop(madsim::task::spawn(net.relay(far, storage)));
+            drop(spawn(net.relay(far, storage)));
             Ok(Box::new(near) as Stream)
         })
     }
@@ -65,7 +66,7 @@ impl SlowNet {
             frame.resize(4 + len as usize, 0);
             responses.read_exact(&mut frame[4..]).await?;
             let (delay, to_device) = (self.draw_delay(), Arc::clone(&to_device));
-            drop(madsim::task::spawn(async move {
+            drop(spawn(async move {
                 sleep(delay).await;
                 to_device.lock().await.write_all(&frame).await.ok();
             }));

@@ -6,12 +6,12 @@ use super::slow_net::SlowNet;
 use super::{BLOCK, REGION_BLOCKS, Shared, group_id, host_name};
 use crate::cluster::operator::NoJournal;
 use crate::env::net::Owner;
+use crate::env::task::{JoinHandle, spawn};
 use crate::planted::VolumeBug;
 use crate::trace::Level;
 use base::sync::lock;
 use bytes::Bytes;
 use device::{Config, Device, Error, Lease, Limits};
-use madsim::task::JoinHandle;
 use madsim::time::sleep;
 use rand::Rng;
 use rt::{Env, Net};
@@ -48,7 +48,7 @@ impl Writer {
             generation,
             shared: Arc::clone(shared),
             must_stop: Arc::clone(&must_stop),
-            task: madsim::task::spawn(run(
+            task: spawn(run(
                 Arc::clone(shared),
                 machine,
                 volume,

@@ -3,6 +3,7 @@
 
 use super::secrets;
 use crate::cluster::Cluster;
+use crate::env::task::{JoinHandle, spawn};
 use crate::oracle::{checks, failover};
 use crate::run::ending::{Attempt, Ending, Workload};
 use crate::run::report::Report;
@@ -10,7 +11,6 @@ use crate::traffic;
 use fleet::{Command, PutCondition};
 use futures::future::LocalBoxFuture;
 use futures::future::join_all;
-use madsim::task::{JoinHandle, spawn};
 use scenarios::failure;
 use service::status::Availability;
 use std::sync::Arc;

@@ -42,6 +42,7 @@ pub use trace::{Counters, HostName, NetTrace, Note, Pair};
 
 use self::conn::{ConnId, HostId, ProcessId, Side};
 use self::core::{Core, Shared};
+use crate::env::task::spawn;
 use rt::Rngs;
 use std::future::poll_fn;
 use std::net::IpAddr;
@@ -73,7 +74,7 @@ impl Network {
     pub fn new(config: NetConfig, rngs: &Rngs, trace: NetTrace) -> Self {
         let shared = Shared::new(config, rngs, trace);
         let pumped = Arc::clone(&shared);
-        drop(madsim::task::spawn(async move {
+        drop(spawn(async move {
             poll_fn(|context| pumped.poll_pump(context)).await;
         }));
         Network { shared }

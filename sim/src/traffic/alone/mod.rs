@@ -13,6 +13,7 @@ use super::exchange::{Link, Response, Shape, exchange};
 use super::http::{Connection, Framing, Head};
 use super::{http2, lock};
 use crate::cluster::operator::NoJournal;
+use crate::env::task::spawn;
 use crate::env::world::SimWorld;
 use crate::run::plan::Plan;
 use crate::run::report::Report;
@@ -98,7 +99,7 @@ impl Episode {
     async fn run(&self, rng: &mut impl Rng) {
         let (wire, recorder) = (&self.wire, &self.wire.recorder);
         let (tables, followed) = watch::channel(wire.setup().table());
-        drop(madsim::task::spawn(self.proxy.clone().run(followed)));
+        drop(spawn(self.proxy.clone().run(followed)));
         for is_taken in [true, false] {
             wire.setup().are_ports_taken = is_taken;
             sleep(ms(1_500)).await;

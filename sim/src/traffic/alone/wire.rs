@@ -1,12 +1,12 @@
 //! The proxy's network, in memory, and the tasks at its far end.
 
 use super::setup::{Fault, Setup, Try, is_local};
+use crate::env::task::spawn;
 use crate::trace::Recorder;
 use crate::traffic::exchange::{Order, Shape, payload};
 use crate::traffic::http::{Connection, Framing, Head, invalid};
 use crate::traffic::{http2, lock};
 use bytes::Bytes;
-use madsim::task::spawn;
 use madsim::time::sleep;
 use rt::Stream;
 use rt::net::{BoxFuture, Listener, NetDriver};

@@ -17,6 +17,7 @@ pub use executor::SimExecutor;
 use super::process_log::ProcessLog;
 use super::volume_data::TaskVolumes;
 use crate::cluster::Cluster;
+use crate::env::task::spawn_on;
 use crate::mounts::Mounts;
 use crate::traffic::{Program, Programs};
 use base::types::TaskId;
@@ -158,7 +159,7 @@ impl Machine {
     /// Starts a watchdog of the worker's current process for a task's process.
     fn start_watchdog(&self, number: u64, lead: Duration, clock: Clock) {
         let machine = self.clone();
-        drop(self.0.madsim_node.spawn(async move {
+        drop(spawn_on(&self.0.madsim_node, async move {
             while let Some(until) = machine
                 .lease_end(number)
                 .map(|until| Instant(until.0.saturating_sub(lead)))
@@ -309,7 +310,7 @@ impl Machine {
     /// Ends a process after a delay, whatever happens to the worker meanwhile.
     fn end_process_after(&self, number: u64, after: Duration, exit: Exit, why: &'static str) {
         let machine = self.clone();
-        drop(self.0.madsim_node.spawn(async move {
+        drop(spawn_on(&self.0.madsim_node, async move {
             madsim::time::sleep(after).await;
             if exit != KILLED {
                 machine.prepare_exit(number, why == STOPPED).await;
