@@ -254,7 +254,7 @@ impl Host for SimHost {
             .tasks_node
             .as_ref()
             .expect("machines have workers");
-        let stopping = spawn_on(&node, async move { cluster.disable(&process).await });
+        let stopping = spawn_on(node, async move { cluster.disable(&process).await });
         Box::pin(async move {
             stopping.await.ok();
             Ok(())

@@ -150,12 +150,7 @@ impl Shell {
         self
     }
 
-    /// Runs `seaworthy <line>`.
-    pub(crate) async fn run(&self, line: &str) -> Printed {
-        self.run_until(line, std::future::pending()).await
-    }
-
-    /// The same, but the command is terminated when `stop` is ready.
+    /// Runs `seaworthy <line>`, and terminates it when `stop` is ready.
     pub(crate) async fn run_until(&self, line: &str, stop: impl Future<Output = ()>) -> Printed {
         let terminal = Terminal::default();
         let context = self.context(terminal.clone());

@@ -128,12 +128,13 @@ impl Pooled {
         // Only a connection that already leads to a process is tied to a tunnel of earlier requests.
         let tunnel_needed_from = if known.is_some() { opened } else { began };
         let must_succeed = || {
+            let is_excused = traffic.has_moved(&self.address.0, opened)
+                || (may_cross && traffic.was_closing(opened))
+                || traffic.has_dropped_ca(tunnel_needed_from);
             matches!(
                 order.shape,
                 Shape::Plain | Shape::HalfClose | Shape::Upgrade
-            ) && !traffic.has_moved(&self.address.0, opened)
-                && !(may_cross && traffic.was_closing(opened))
-                && !traffic.has_dropped_ca(tunnel_needed_from)
+            ) && !is_excused
                 && process().is_some_and(|process| traffic.is_intact(process, opened))
         };
         let wait_max = async {

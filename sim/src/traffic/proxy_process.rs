@@ -57,7 +57,7 @@ impl ProxyProcess {
         let (tables, followed) = watch::channel(Arc::default());
         let (has_ended, mut killed) = watch::channel(false);
         let running = proxy.clone().run(followed);
-        drop(spawn_on(&node, async move {
+        drop(spawn_on(node, async move {
             tasks.spawn(running);
             killed.changed().await.ok();
             tasks.stop().await;

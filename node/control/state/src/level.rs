@@ -12,7 +12,7 @@ mod additions;
 pub use additions::{ADDITIONS, Addition, Usage};
 
 use super::apply::Batch;
-use super::command::{Command, Done, LevelDone, Op, RaiseLevel};
+use super::command::{Command, Done, LevelDone, RaiseLevel};
 use crate::{ClusterCommand, ClusterState};
 use base::error::Refusal;
 use base::feature_level;

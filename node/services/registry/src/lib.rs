@@ -141,7 +141,8 @@ impl Registries {
             return Ok(Arc::clone(clients));
         }
 
-        let parsed = credentials(&text).map_err(|why| with_file_name(self.file.as_deref(), &why))?;
+        let parsed =
+            credentials(&text).map_err(|why| with_file_name(self.file.as_deref(), &why))?;
         let clients = Arc::new(Clients::new(text, parsed)?);
         *kept = Some(Arc::clone(&clients));
         Ok(clients)
