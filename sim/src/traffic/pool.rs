@@ -125,7 +125,7 @@ impl Pooled {
         // A proxy that sends its clients away finishes their requests. But its last frame or header
         // can cross an HTTP/2 stream or an upgrade.
         let may_cross = order.to.ingress == Ingress::Http2 || order.shape == Shape::Upgrade;
-        // Only a connection that already leads to a process is tied to a tunnel of earlier requests.
+        // Only a connection that already leads to a process depends on an earlier tunnel.
         let tunnel_needed_from = if known.is_some() { opened } else { began };
         let must_succeed = || {
             let is_excused = traffic.has_moved(&self.address.0, opened)

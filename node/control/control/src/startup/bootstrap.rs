@@ -547,9 +547,10 @@ fn cluster_id(members: &[Member], level: u32) -> ClusterId {
 /// The feature level at which `founders` bootstrapped `cluster`. A node that rebuilds its store
 /// from the whole log must start there, whichever version it runs now.
 pub(super) fn initial_level(cluster: ClusterId, founders: &[Member]) -> u32 {
+    // A cluster that 0.1 has founded began at level 1.
     (1..=feature_level::MAX)
         .find(|level| cluster_id(founders, *level) == cluster)
-        .unwrap_or(1)
+        .unwrap_or(feature_level::MIN)
 }
 
 /// Rejects a request that arrives during startup.
