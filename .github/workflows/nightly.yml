@@ -36,15 +36,17 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { binary: seaworthy, profile: release, rustflags: "" }
-          - { binary: storm, profile: sim, rustflags: --cfg madsim }
+          - { binary: seaworthy, profile: release, features: profiling, rustflags: "" }
+          - { binary: storm, profile: sim, features: "", rustflags: --cfg madsim }
     container: rust:1-bookworm
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - run: rustup toolchain install
-      - run: cargo build --locked --profile ${{ matrix.profile }} -p ${{ matrix.binary }}
+      - run: >-
+          cargo build --locked --profile ${{ matrix.profile }} -p ${{ matrix.binary }}
+          --features "${{ matrix.features }}"
         env:
           RUSTFLAGS: ${{ matrix.rustflags }}
       - uses: actions/upload-artifact@v7
