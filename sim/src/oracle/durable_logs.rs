@@ -356,14 +356,21 @@ impl DurableLogs {
     /// The current durable contents of the log of member `id`, or the last ones if its disk was
     /// replaced.
     pub fn log_of_member(&mut self, id: NodeId) -> Option<&DurableLog> {
-        let names: Vec<String> = self.logs.keys().cloned().collect();
-        let found = names
-            .into_iter()
-            .find(|name| self.log_of(name).is_some_and(|held| held.id == id));
+        // This runs for every Raft message, so the disk that had the member last time comes first.
+        let last = self.logs.iter().find(|(_, log)| log.durable.id == id);
+        let last = last.map(|(name, _)| name.clone());
+        let found = last.filter(|name| self.holds(name, id)).or_else(|| {
+            let names: Vec<String> = self.logs.keys().cloned().collect();
+            names.into_iter().find(|name| self.holds(name, id))
+        });
         match found {
             Some(name) => self.logs.get(&name).map(|log| &log.durable),
             None => self.replaced.get(&id),
         }
+    }
+
+    fn holds(&mut self, name: &str, id: NodeId) -> bool {
+        self.log_of(name).is_some_and(|held| held.id == id)
     }
 
     /// The current durable contents of the replica of any group that member `id` has.
