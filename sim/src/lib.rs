@@ -46,8 +46,3 @@ pub mod workers;
 pub use env::clock::SimClock;
 pub use env::net::{NetConfig, Network};
 pub use env::world::SimWorld;
-
-/// The simulator's allocator. A run makes some hundred thousand small allocations; the system
-/// allocator took a fifth of its time.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -25,10 +25,11 @@ const TEST_DEPS: &str = "test-deps";
 const TEST_DEPS_MANIFEST: &str = "ci/support/deps/Cargo.toml";
 
 /// Members whose tests exist only in the simulation build, which has other features.
-const SIMULATION_ONLY: [&str; 5] = [
+const SIMULATION_ONLY: [&str; 6] = [
     "sim/Cargo.toml",
     "sim/check/Cargo.toml",
     "sim/disk/Cargo.toml",
+    "sim/engine/Cargo.toml",
     "sim/tools/Cargo.toml",
     "src-bin/storm/Cargo.toml",
 ];

@@ -1,10 +1,7 @@
-//! The simulated `rt::Env`: clocks, network, I/O threads and object storage. `world` combines them
-//! for each process. Disks are in the crate `simdisk`.
+//! The simulated `rt::Env`. `world` combines its parts for each process. Clocks, network and I/O
+//! threads are in the crate `sim-engine`, and disks in `simdisk`.
 
-pub mod clock;
-pub mod io_thread;
-pub mod net;
 pub mod objects;
-pub(crate) mod task;
-pub mod timer;
 pub mod world;
+
+pub use sim_engine::{clock, io_thread, net, task};

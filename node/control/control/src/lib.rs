@@ -33,6 +33,7 @@ use manager_api::publisher::Publisher;
 use manager_api::security::certificates::Issuer;
 use manager_api::security::vault::Vault;
 use manager_api::{Condition, Handle, QueuedCall, Request, Status};
+use rt::net::BoxFuture;
 use rt::net::Listener;
 use rt::{Env, TaskGroup};
 use startup::join_certificate::{self, JoinIssuer};
@@ -233,7 +234,12 @@ pub fn prepare(setup: Setup) -> Prepared {
 
 impl UnstartedReplica {
     /// Runs the replica to its end, and stops the tasks of the node.
-    pub async fn run(self) -> Ended {
+    pub fn run(self) -> BoxFuture<'static, Ended> {
+        // Unless it is boxed here, the event loop is compiled in each crate that starts a node.
+        Box::pin(self.run_to_end())
+    }
+
+    async fn run_to_end(self) -> Ended {
         let UnstartedReplica {
             shared,
             requests,

@@ -5,18 +5,18 @@
 
 use futures::future::{BoxFuture, LocalBoxFuture};
 use madsim::runtime::NodeHandle;
-pub(crate) use madsim::task::JoinHandle;
+pub use madsim::task::JoinHandle;
 
 /// Starts a task on the current node. Dropping the handle detaches the task.
 #[track_caller]
-pub(crate) fn spawn<T: 'static>(work: impl Future<Output = T> + 'static) -> JoinHandle<T> {
+pub fn spawn<T: 'static>(work: impl Future<Output = T> + 'static) -> JoinHandle<T> {
     let work: LocalBoxFuture<'static, T> = Box::pin(work);
     madsim::task::spawn_local(work)
 }
 
 /// Starts a task on `node`. It ends when the node is killed.
 #[track_caller]
-pub(crate) fn spawn_on<T: Send + 'static>(
+pub fn spawn_on<T: Send + 'static>(
     node: &NodeHandle,
     work: impl Future<Output = T> + Send + 'static,
 ) -> JoinHandle<T> {

@@ -16,8 +16,8 @@
 //! busy disk a fast job overtakes a slow one. The node's own tasks still start the jobs one after
 //! the other: a paused node starts none, but the current job ends.
 
-use crate::env::task::spawn;
-use crate::env::timer::Timer;
+use crate::task::spawn;
+use crate::timer::Timer;
 use madsim::time::TimeHandle;
 use rand::Rng;
 use rt::Rngs;

@@ -13,7 +13,7 @@
 //! immediately, as in tokio: a loop over it never lets time advance. Not simulated: leap seconds,
 //! per-CPU skew.
 
-use crate::env::timer::Timer;
+use crate::timer::Timer;
 use madsim::time::TimeHandle;
 use rt::Instant;
 use rt::clock::{ClockDriver, Sleep};

@@ -42,7 +42,7 @@ pub use trace::{Counters, HostName, NetTrace, Note, Pair};
 
 use self::conn::{ConnId, HostId, ProcessId, Side};
 use self::core::{Core, Shared};
-use crate::env::task::spawn;
+use crate::task::spawn;
 use rt::Rngs;
 use std::future::poll_fn;
 use std::net::IpAddr;

@@ -12,7 +12,7 @@ use super::config::NetConfig;
 use super::conn::{Conn, ConnId, Conns, HostId, ProcessId, Side};
 use super::link::Link;
 use super::trace::{Counters, HostName, NetTrace, Note, Pair};
-use crate::env::timer::set_timer;
+use crate::timer::set_timer;
 use madsim::time::TimeHandle;
 use rand::Rng;
 use rt::Rngs;
