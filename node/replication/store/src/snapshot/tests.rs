@@ -216,7 +216,9 @@ fn a_transfer_resumes_after_an_interruption() {
     let (meta, received) = receiver.finish().unwrap();
     assert_eq!(meta, verify(&path).unwrap());
     assert_eq!(fs::read(received).unwrap(), fs::read(&path).unwrap());
-    assert!(read_chunk(&path, offer.bytes + 5, 10).unwrap().is_empty());
+    for beyond in [offer.bytes + 5, u64::MAX] {
+        assert!(read_chunk(&path, beyond, 10).unwrap().is_empty());
+    }
 }
 
 #[test]

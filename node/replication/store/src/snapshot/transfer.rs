@@ -50,15 +50,18 @@ impl OpenSnapshot {
         })
     }
 
-    /// Reads up to `length_max` bytes, starting at `offset`. Empty at the end of the file. Calls
-    /// must not overlap.
+    /// Reads up to `length_max` bytes, starting at `offset`. Empty at or beyond the end of the
+    /// file. Calls must not overlap.
     pub fn read_chunk(&self, offset: u64, length_max: usize) -> Result<Vec<u8>, Error> {
         let (path, mut file) = (&self.path, &self.file);
         let length = file
             .metadata()
             .map_err(Error::io("read the length of", path))?
             .len();
-        let left = usize::try_from(length.saturating_sub(offset)).unwrap_or(usize::MAX);
+
+        // The offset comes from a client, and the kernel refuses a very large one.
+        let offset = offset.min(length);
+        let left = usize::try_from(length - offset).unwrap_or(usize::MAX);
         let mut chunk = vec![0; left.min(length_max)];
         file.seek(SeekFrom::Start(offset))
             .and_then(|_| file.read_exact(&mut chunk))

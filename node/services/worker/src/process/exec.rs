@@ -339,6 +339,11 @@ pub(crate) fn not_found(task: TaskId, id: u64) -> Error {
 
 fn page(file: &Path, offset: u64) -> io::Result<Vec<u8>> {
     let (mut file, mut bytes) = (File::open(file)?, Vec::new());
+    // The offset comes from a client, and the kernel refuses a very large one.
+    if offset >= file.metadata()?.len() {
+        return Ok(bytes);
+    }
+
     file.seek(SeekFrom::Start(offset))?;
     file.take(PAGE_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(bytes)
