@@ -90,10 +90,11 @@ fn sign(mac: impl Mac, message: &[u8]) -> Vec<u8> {
 
 /// The first block of PBKDF2.
 fn pbkdf2(mac: &(impl Mac + Clone), salt: &[u8], iterations: u32) -> Vec<u8> {
-    let mut last = sign(mac.clone(), &[salt, &1_u32.to_be_bytes()].concat());
-    let mut sum = last.clone();
+    let round = |message: &[u8]| mac.clone().chain_update(message).finalize().into_bytes();
+    let mut last = round(&[salt, &1_u32.to_be_bytes()].concat());
+    let mut sum = last.to_vec();
     for _ in 1..iterations {
-        last = sign(mac.clone(), &last);
+        last = round(&last);
         xor(&mut sum, &last);
     }
     sum
