@@ -241,7 +241,7 @@ def calls_have_their_callers(m1, app, web):
 def only_the_intended_ports_are_open(m1, m2, app):
     app.gets("outside.test", "web-")
 
-    # A host port keeps the client's address, also serves loopback, and cannot be one that is in use.
+    # A host port keeps the client's address, also serves loopback, and must be free.
     expect(GATEWAY, f"{CURL} {m1.address}:81/cgi-bin/client")
     m1.inside(f"{CURL} 127.0.0.1:81", "shop-app-1")
     m1.inside("busybox httpd -p 22")

@@ -1,4 +1,4 @@
-# What `ci/test` and `.ci/run` share. All steps run, even after a failure, and none is ever left out.
+# What `ci/test` and `.ci/run` share. All steps run, even after a failure, and none is left out.
 # shellcheck shell=bash
 
 # Test programs catch Ctrl-C themselves, and then the next step would start.
@@ -34,7 +34,7 @@ packages=(--locked --workspace --exclude ci --exclude sim --tests --features sea
 export STORM_PROFILE=${STORM_PROFILE:-dev}
 
 # sim COMMAND ARGUMENT...: runs cargo for the simulator.
-# The simulator has its own cfg and target directory, so that it does not invalidate the node's build.
+# The simulator has its own cfg and target directory, so that the two builds coexist.
 sim() {
     local command=$1
     shift

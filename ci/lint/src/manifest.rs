@@ -19,8 +19,8 @@ pub const STANDALONE: &[(&str, &str)] = &[
     ),
 ];
 
-/// The crate that unifies the features of third-party crates. It has no code, so it uses none of its
-/// dependencies, and no code uses it.
+/// The crate that unifies the features of third-party crates. It has no code, so it uses none of
+/// its dependencies, and no code uses it.
 const TEST_DEPS: &str = "test-deps";
 const TEST_DEPS_MANIFEST: &str = "ci/support/deps/Cargo.toml";
 
