@@ -5,7 +5,8 @@
 //!
 //! Reading order:
 //! - `run`: the plan of a seed, the course of a run, and its ending.
-//! - `env`: clocks, network and I/O threads. `cluster`: machines and their processes.
+//! - `env`: what a process gets, with the clocks, network and I/O threads of `sim-engine`.
+//! - `cluster`: machines and their processes.
 //! - `nemesis`: faults, and commands of operators.
 //! - `keys`, `streams`, `stacks`, `api`, `recovery`: the workloads. `workers` and `traffic` are the
 //!   tasks and proxies under them, and `access` has the credentials.

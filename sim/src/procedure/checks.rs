@@ -1,22 +1,18 @@
 //! What must hold after a procedure. The evidence is what clients were told, and what commands
 //! have printed.
 
-use super::load::{Load, Write};
+use super::load::Load;
 use super::new_cluster::OldCluster;
 use super::{OTHER_CLUSTER_REFUSED, Run};
+use crate::keys::key_history::read_all;
+use crate::recovery::objects;
 use base::types::Consistency;
-use kv::command::Get;
 use manager_api::{Handle, Status};
 use scenarios::{Failure, failure};
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
-
-/// Name and value of the secret that a restore must keep.
-const SECRET: (&str, &[u8]) = ("password", b"made before the backup");
-
-/// The keys of the clients, with their revisions.
-pub(super) type Keys = BTreeMap<String, u64>;
+use workloads::keys::KeyValue;
+use workloads::keys::history::Insert;
 
 /// What a new cluster must have of the old one.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,33 +27,16 @@ pub(super) struct Promise {
     pub(super) ends_there: bool,
 }
 
-pub(crate) async fn read_keys(handle: &Handle) -> Result<Keys, Failure> {
-    let get = Get {
-        key: "w/".into(),
-        range_end: "w0".into(),
-        // Without a limit.
-        selection: Some(Default::default()),
-        ..Get::default()
-    };
-    let read = handle.read(get, Consistency::Linearizable, None).await;
-    let (found, _) = read.map_err(|error| failure!("reading the keys: {error}"))?;
-    let keys = found.kvs.into_iter();
-    let keys = keys.map(|kv| {
-        (
-            String::from_utf8_lossy(&kv.key).into_owned(),
-            kv.mod_revision,
-        )
-    });
-    Ok(keys.collect())
-}
-
-fn is_kept(write: &Write, keys: &Keys) -> bool {
-    keys.get(&write.key) == Some(&write.revision)
+pub(super) async fn read_keys(leader: &Handle) -> Result<Vec<KeyValue>, Failure> {
+    let read = read_all(leader, Consistency::Linearizable).await;
+    Ok(read
+        .map_err(|error| failure!("reading the keys: {error}"))?
+        .kvs)
 }
 
 /// A cluster has all writes that it has acknowledged.
-pub(super) fn all_kept(run: &Run, writes: &[Write], keys: &Keys) {
-    if let Some(lost) = writes.iter().find(|write| !is_kept(write, keys)) {
+pub(super) fn all_kept(run: &Run, writes: &[Insert], keys: &[KeyValue]) {
+    if let Some(lost) = writes.iter().find(|write| !write.is_in(keys)) {
         let failure = failure!(Durability, "acknowledged_writes_lost: {lost:?}");
         run.recorder.fail(failure);
     }
@@ -65,8 +44,11 @@ pub(super) fn all_kept(run: &Run, writes: &[Write], keys: &Keys) {
 
 /// Stops the clients, and checks that all managers agree and have their last writes. Returns these
 /// writes, and all keys.
-pub(super) async fn final_state(run: &Run, load: &Load) -> Result<(Vec<Write>, Keys), Failure> {
-    load.stop(run).await?;
+pub(super) async fn final_state(
+    run: &Run,
+    load: &Load,
+) -> Result<(Vec<Insert>, Vec<KeyValue>), Failure> {
+    load.stop().await;
     crate::oracle::checks::converge(&run.cluster).await?;
     crate::oracle::checks::compare_fleets(&run.cluster);
     let (writes, keys) = (load.take_writes(), read_keys(&run.leader().await?.1).await?);
@@ -75,10 +57,11 @@ pub(super) async fn final_state(run: &Run, load: &Load) -> Result<(Vec<Write>, K
 }
 
 /// A new cluster has what was promised.
-pub(super) fn old_writes(run: &Run, old: &OldCluster, promise: Promise, keys: &Keys) {
-    let lost = || old.writes.iter().filter(|write| !is_kept(write, keys));
-    let is_promised =
-        |write: &&Write| write.acknowledged < promise.before || write.index <= promise.chosen_entry;
+pub(super) fn old_writes(run: &Run, old: &OldCluster, promise: Promise, keys: &[KeyValue]) {
+    let lost = || old.writes.iter().filter(|write| !write.is_in(keys));
+    let is_promised = |write: &&Insert| {
+        write.acknowledged < promise.before || write.index <= promise.chosen_entry
+    };
     if let Some(write) = lost().find(is_promised) {
         let failure = failure!(
             RestoreComplete,
@@ -94,9 +77,9 @@ pub(super) fn old_writes(run: &Run, old: &OldCluster, promise: Promise, keys: &K
         );
         run.recorder.fail(failure);
     }
-    let is_late = |write: &&Write| promise.ends_there && write.index > entry && !write.is_replayed;
+    let is_late = |write: &&Insert| promise.ends_there && write.index > entry && !write.is_replayed;
     let mut late = old.writes.iter().filter(is_late);
-    if let Some(write) = late.find(|write| keys.contains_key(&write.key)) {
+    if let Some(write) = late.find(|write| keys.iter().any(|kv| kv.key == write.key)) {
         let failure = failure!(
             RestoreLoss,
             "restore_loss_hidden: {write:?} is there; printed: entry {entry}"
@@ -113,7 +96,7 @@ pub(super) fn old_writes(run: &Run, old: &OldCluster, promise: Promise, keys: &K
 }
 
 /// No number of the old cluster returns with another meaning.
-pub(super) fn counters(run: &Run, old: &OldCluster, writes: &[Write]) {
+pub(super) fn counters(run: &Run, old: &OldCluster, writes: &[Insert]) {
     let highest = |of: fn(&Status) -> u64| old.statuses.iter().map(of).max().unwrap_or_default();
     let (revision, index) = (
         highest(|status| status.revision.0),
@@ -123,7 +106,7 @@ pub(super) fn counters(run: &Run, old: &OldCluster, writes: &[Write]) {
         highest(|status| status.term.0),
         highest(|status| status.id.0),
     );
-    let is_reused = |write: &&Write| write.revision <= revision || write.index <= index;
+    let is_reused = |write: &&Insert| write.revision <= revision || write.index <= index;
     let mut applied = writes.iter().filter(|write| !write.is_replayed);
     if let Some(write) = applied.find(is_reused) {
         return run.recorder.fail(failure!(Counters, "counters_reused: {write:?}, but the old cluster had revision {revision} and entry {index}"
@@ -171,27 +154,26 @@ pub(super) async fn old_members_are_refused(
         .await
 }
 
+/// Creates a secret. A new cluster must have it, and the services that exist now.
 pub(super) async fn create_secret(run: &Run) -> Result<(), Failure> {
     let (_, leader) = run.leader().await?;
-    let value = SECRET.1.to_vec().into();
-    let created = leader.put_secret(SECRET.0, &value, true, None).await;
-    created
-        .map(drop)
-        .map_err(|error| failure!("creating a secret: {error}"))
+    let value = b"made before the backup".to_vec().into();
+    let created = leader.put_secret("password", &value, true, None).await;
+    created.map_err(|error| failure!("creating a secret: {error}"))?;
+
+    run.state().objects = objects(&run.cluster, false).await?;
+    Ok(())
 }
 
-/// The new cluster can read the secret of the old one.
-pub(super) async fn secret(run: &Run) -> Result<(), Failure> {
-    let (_, leader) = run.leader().await?;
-    match leader.open_secret(&leader.cluster(), SECRET.0).await {
-        Ok(Some((_, value))) if value.to_vec() == SECRET.1 => Ok(()),
-        Ok(_) => Err(failure!(
+/// The new cluster has the services of the old one, and can read its secret.
+pub(super) async fn old_objects(run: &Run) -> Result<(), Failure> {
+    run.leader().await?;
+    let found = objects(&run.cluster, false).await?;
+    match run.state().objects.difference(&found).next() {
+        Some(lost) => Err(failure!(
             RestoreComplete,
-            "restore_incomplete: the secret is lost"
+            "restore_incomplete: {lost} is lost"
         )),
-        Err(error) => Err(failure!(
-            RestoreComplete,
-            "restore_incomplete: opening the secret: {error}"
-        )),
+        None => Ok(()),
     }
 }

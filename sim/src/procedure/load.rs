@@ -1,115 +1,158 @@
-//! The clients of a procedure. Each write creates a new key, so each one can be found later.
+//! The key clients of a [script](super::script): those of [`workloads::keys`], with a mix in which
+//! each write leaves a key of its own.
+//!
+//! The reference model needs the cluster's whole change log, and a disaster destroys its end. So
+//! scripts judge by what these clients were told.
 
-use super::{Run, script};
+use super::script::Script;
+use crate::cluster::Cluster;
 use crate::cluster::operator::NoJournal;
-use crate::env::task::spawn;
-use crate::run::endpoints;
-use client::{Client, Options, WriteOptions};
-use rt::TaskGroup;
-use scenarios::Failure;
-use std::sync::{Arc, Mutex, MutexGuard};
+use base::sync::lock;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use workloads::keys::clients::{Group, Target};
+use workloads::keys::history::{HistoryRecorder, Insert};
+use workloads::keys::{ClientConfig, Kind, Profile};
 
-/// Timeout of a write, with its retries.
-const TIMEOUT: Duration = Duration::from_secs(2);
-
-/// An acknowledged write.
-#[derive(Clone, Debug)]
-pub(super) struct Write {
-    pub(super) key: String,
-    pub(super) index: u64,
-    pub(super) revision: u64,
-    /// Whether an earlier attempt was applied, and the session has answered.
-    pub(super) is_replayed: bool,
-    pub(super) sent: Duration,
-    pub(super) acknowledged: Duration,
+/// Some clients with the same endpoints.
+pub(crate) struct Load {
+    script: Script,
+    /// Their hosts are `<name>1`, `<name>2`, ...
+    name: String,
+    profile: Profile,
+    endpoints: Arc<Endpoints>,
+    history: HistoryRecorder,
+    /// None while they are stopped.
+    group: Mutex<Option<Arc<Group>>>,
+    /// How many writes [`Load::take_writes`] has returned.
+    taken: Mutex<usize>,
 }
 
-/// Some clients with the same endpoints. A clone is the same clients.
-#[derive(Clone, Default)]
-pub(super) struct Load(Arc<Mutex<LoadState>>);
+/// What the clients of a [`Load`] do.
+pub(crate) struct Mix {
+    pub(crate) clients: u32,
+    pub(crate) kinds: &'static [(Kind, u32)],
+    /// Of one request, with its retries.
+    pub(crate) timeout: Duration,
+}
 
-#[derive(Default)]
-struct LoadState {
-    /// In the order of their answers.
-    writes: Vec<Write>,
-    is_stopped: bool,
-    running: u32,
+struct Endpoints {
+    cluster: Cluster,
+    managers: Vec<String>,
 }
 
 impl Load {
-    /// Starts the clients `<prefix>1`, ... They use only `managers`.
-    pub(super) fn start(run: &Run, prefix: &str, managers: &[String]) -> Load {
-        let load = Load::default();
-        load.state().running = run.cluster.plan.clients;
-        for number in 1..=run.cluster.plan.clients {
-            let host = format!("{prefix}{number}");
-            let writer = write_repeatedly(run.clone(), load.clone(), host, managers.to_vec());
-            spawn(writer);
+    /// The clients use only `managers`, and wait for [`Load::start`].
+    pub(crate) fn new(
+        script: &Script,
+        name: &str,
+        mix: &Mix,
+        cluster: &Cluster,
+        managers: &[String],
+    ) -> Load {
+        let config = ClientConfig {
+            timeout: mix.timeout,
+            ..cluster.plan.client_config.clone()
+        };
+        let history = HistoryRecorder::default();
+        script.progress().histories.push(history.clone());
+
+        Load {
+            script: script.clone(),
+            name: name.to_owned(),
+            profile: Profile::inserting(&config, mix.clients, mix.kinds),
+            endpoints: Arc::new(Endpoints {
+                cluster: cluster.clone(),
+                managers: managers.to_vec(),
+            }),
+            history,
+            group: Mutex::default(),
+            taken: Mutex::default(),
         }
-        load
     }
 
-    /// The writes that were acknowledged since the last call.
-    pub(super) fn take_writes(&self) -> Vec<Write> {
-        std::mem::take(&mut self.state().writes)
+    /// Starts the clients, which must not be running.
+    pub(crate) fn start(&self) {
+        let Script {
+            world, recorder, ..
+        } = &self.script;
+        // A stream of the same name would repeat the keys of an earlier start.
+        let rng = world.stream(&format!("keys.{} {:?}", self.name, recorder.now()));
+        let group = Group::new(
+            self.profile.clone(),
+            self.endpoints.clone(),
+            self.history.clone(),
+            Arc::new(recorder.clone()),
+            rng,
+        );
+
+        for number in 1..=u64::from(self.profile.hosts) {
+            let env = world.env(&format!("{}{number}", self.name), NoJournal);
+            group.start_clients(number, env, number == 1);
+        }
+        assert!(lock(&self.group).replace(group).is_none());
+    }
+
+    /// Returns when the last request has ended.
+    pub(crate) async fn stop(&self) {
+        let group = lock(&self.group).take();
+        if let Some(group) = group {
+            group.stop().await;
+            group.close();
+        }
+    }
+
+    /// The writes that were acknowledged since the last [`Load::take_writes`], in that order.
+    pub(crate) fn writes(&self) -> Vec<Insert> {
+        let taken = *lock(&self.taken);
+        self.history.lock().inserts().skip(taken).collect()
+    }
+
+    pub(crate) fn take_writes(&self) -> Vec<Insert> {
+        let writes = self.writes();
+        *lock(&self.taken) += writes.len();
+        writes
     }
 
     /// When the first write was acknowledged that was sent after `moment`.
-    pub(super) fn first_after(&self, moment: Duration) -> Option<Duration> {
-        let state = self.state();
-        let first = state.writes.iter().find(|write| write.sent >= moment);
-        first.map(|write| write.acknowledged)
+    pub(crate) fn first_after(&self, moment: Duration) -> Option<Duration> {
+        self.acknowledged()
+            .into_iter()
+            .find_map(|(sent, acknowledged)| (sent >= moment).then_some(acknowledged))
     }
 
     /// The longest time without an acknowledged write between two moments.
-    pub(super) fn longest_pause(&self, from: Duration, to: Duration) -> Duration {
-        let state = self.state();
-        let acknowledged = state.writes.iter().map(|write| write.acknowledged);
-        script::longest_pause(acknowledged, from..to)
+    pub(crate) fn longest_pause(&self, from: Duration, to: Duration) -> Duration {
+        let times = self.acknowledged().into_iter().map(|(_, at)| at);
+        let within = times.filter(|at| (from..to).contains(at));
+        let moments = Vec::from_iter([from].into_iter().chain(within).chain([to]));
+        let pauses = moments.windows(2).map(|pair| pair[1] - pair[0]);
+        pauses.max().unwrap_or_default()
     }
 
-    /// Returns when the last write has ended.
-    pub(super) async fn stop(&self, run: &Run) -> Result<(), Failure> {
-        self.state().is_stopped = true;
-        let has_ended = || (self.state().running == 0).then_some(());
-        run.wait_for("the end of the clients", has_ended).await
-    }
-
-    fn state(&self) -> MutexGuard<'_, LoadState> {
-        self.0.lock().expect("no panic under this lock")
+    /// When each write was sent and acknowledged.
+    fn acknowledged(&self) -> Vec<(Duration, Duration)> {
+        let history = self.history.lock();
+        let spans = history.acknowledged.iter();
+        spans
+            .map(|(from, to)| (Duration::from_nanos(*from), Duration::from_nanos(*to)))
+            .collect()
     }
 }
 
-async fn write_repeatedly(run: Run, load: Load, host: String, managers: Vec<String>) {
-    let options = Options {
-        timeout: TIMEOUT,
-        follow_leader: managers == run.cluster.manager_names(),
-        ..run.cluster.access.client_options()
-    };
-    let env = run.cluster.world.env(&host, NoJournal);
-    let tasks = TaskGroup::default();
-    let client = Client::with_options(&env, &tasks, endpoints(&managers), options);
-    for number in 1.. {
-        run.pause(40..200).await;
-        if load.state().is_stopped {
-            break;
-        }
-        let (key, sent) = (format!("w/{host}/{number}"), run.now());
-        let put = client.put(key.as_bytes(), key.clone(), WriteOptions::default());
-        let result = put.await;
-        run.record_write(sent, &result);
-        if let Ok(answer) = result {
-            load.state().writes.push(Write {
-                key,
-                index: answer.place.index.0,
-                revision: answer.place.revision.0,
-                is_replayed: answer.place.replayed,
-                sent,
-                acknowledged: run.now(),
-            });
+impl Target for Endpoints {
+    fn managers(&self) -> Vec<String> {
+        self.managers.clone()
+    }
+
+    fn credentials(&self) -> client::Options {
+        client::Options {
+            follow_leader: self.managers == self.cluster.manager_names(),
+            ..self.cluster.access.client_options()
         }
     }
-    tasks.stop().await;
-    load.state().running -= 1;
+
+    fn start_count(&self, manager: &str) -> u64 {
+        self.cluster.start_count(manager)
+    }
 }

@@ -12,7 +12,7 @@ pub(crate) mod bugs;
 mod checks;
 mod files;
 mod holder;
-mod load;
+pub(crate) mod load;
 mod new_cluster;
 mod operator;
 mod recover;
@@ -21,23 +21,23 @@ mod restart;
 mod restore;
 pub mod script;
 
-pub(crate) use checks::read_keys;
-
 use crate::cluster::Cluster;
 use crate::env::task::spawn;
 use crate::env::world::SimWorld;
+use crate::procedure::load::{Load, Mix};
 use crate::procedure::script::Script;
 use crate::run::ending::RECOVERY_MAX;
 use crate::run::plan::Plan;
 use crate::run::report::Report;
-use crate::trace::{Recorder, micros};
+use crate::trace::Recorder;
 use manager_api::Handle;
 use rand::Rng;
 use scenarios::{Crash, Failure, Procedure, failure};
 use simdisk::CrashMode;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use workloads::keys::Kind;
 
 /// Measures of these runs.
 pub(crate) const MEASURES: [&str; 11] = [
@@ -75,6 +75,8 @@ impl std::ops::Deref for Run {
 #[derive(Default)]
 struct RunState {
     claims: Vec<holder::Claim>,
+    /// The services and secrets that a new cluster must have.
+    objects: BTreeSet<String>,
     /// Whether a command has begun to create a cluster.
     has_new_cluster: bool,
     /// Only for planted bugs: the files of each manager at an earlier time.
@@ -114,8 +116,8 @@ pub(crate) async fn simulate(plan: &Plan, world: SimWorld, recorder: Recorder) -
 impl Run {
     async fn carry_out(&self, procedure: Procedure) -> Result<(), Failure> {
         crate::workers::start(&self.cluster, &self.cluster.plan).await;
-        self.progress().timeline.start_us = micros(self.now());
-        let load = load::Load::start(self, "c", &self.cluster.manager_names());
+        self.progress().start = self.now();
+        let load = self.start_load("c", &self.cluster.manager_names());
         if !matches!(
             procedure,
             Procedure::LostLogs
@@ -146,6 +148,18 @@ impl Run {
             Procedure::Restart => restart::restart(self, &load).await,
             Procedure::Upgrade => restart::upgrade(self, &load).await,
         }
+    }
+
+    /// Starts the clients `<name>1`, `<name>2`, ... They use only `managers`.
+    fn start_load(&self, name: &str, managers: &[String]) -> Load {
+        let mix = Mix {
+            clients: self.cluster.plan.clients,
+            kinds: &[(Kind::Insert, 1)],
+            timeout: Duration::from_secs(2),
+        };
+        let load = Load::new(self, name, &mix, &self.cluster, managers);
+        load.start();
+        load
     }
 
     async fn wait_for<T>(&self, what: &str, find: impl Fn() -> Option<T>) -> Result<T, Failure> {

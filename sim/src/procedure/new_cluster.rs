@@ -2,7 +2,7 @@
 //! recoveries share.
 
 use super::checks::{self, Promise};
-use super::load::{Load, Write};
+use super::load::Load;
 use super::{Run, bugs, holder};
 use crate::cluster::shell::Printed;
 use crate::trace::Level;
@@ -10,13 +10,14 @@ use base::types::Role;
 use manager_api::Status;
 use scenarios::{Crash, Failure};
 use std::time::Duration;
+use workloads::keys::history::Insert;
 
 /// What the simulator knows about a cluster that has ended.
 pub(super) struct OldCluster {
     /// The last status of each manager.
     pub(super) statuses: Vec<Status>,
     /// All writes that it has acknowledged.
-    pub(super) writes: Vec<Write>,
+    pub(super) writes: Vec<Insert>,
     pub(super) ended: Duration,
 }
 
@@ -136,6 +137,6 @@ impl NewCluster {
         checks::old_writes(run, old, promise, &keys);
         checks::counters(run, old, &writes);
         holder::check(run, promise).await?;
-        checks::secret(run).await
+        checks::old_objects(run).await
     }
 }

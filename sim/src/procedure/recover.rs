@@ -26,7 +26,7 @@ pub(super) async fn from_disks(run: &Run, load: &Load) -> Result<(), Failure> {
     others.shuffle(&mut run.progress().rng);
 
     // Their writes are not repeated on the other side.
-    let cut_load = Load::start(run, "cut", std::slice::from_ref(&last));
+    let cut_load = run.start_load("cut", std::slice::from_ref(&last));
     run.pause(300..600).await;
 
     run.step("A manager is cut off from the others.");
@@ -43,7 +43,7 @@ pub(super) async fn from_disks(run: &Run, load: &Load) -> Result<(), Failure> {
     network.heal_all();
     run.recorder
         .add_fault("net", FaultKind::Cut, (cut_at, ended), "cut off");
-    cut_load.stop(run).await?;
+    cut_load.stop().await;
     run.pause(1_000..2_000).await;
     run.command("cluster health").await;
     run.end_process(&last, Crash::Stop).await;

@@ -229,13 +229,13 @@ pub(super) async fn beside_old_cluster(run: &Run, load: &Load) -> Result<(), Fai
     create_key(run).await?;
     let before = back_up(run).await?;
     run.pause(500..1_500).await;
-    load.stop(run).await?;
+    load.stop().await;
     run.step("One manager is lost. The operator believes that all are.");
     let first = run.pick(&run.cluster.manager_names());
     let others = run.others(&first);
     run.end_process(&first, Crash::PowerLoss).await;
-    let old_load = Load::start(run, "old", &others);
-    let new_load = Load::start(run, "new", std::slice::from_ref(&first));
+    let old_load = run.start_load("old", &others);
+    let new_load = run.start_load("new", std::slice::from_ref(&first));
     let lost_at = run.now();
     run.wait_for("a write", || old_load.first_after(lost_at))
         .await?;
@@ -253,7 +253,7 @@ pub(super) async fn beside_old_cluster(run: &Run, load: &Load) -> Result<(), Fai
     run.recorder.sometimes("both clusters accepted writes");
 
     run.step("The operator stops the old managers.");
-    old_load.stop(run).await?;
+    old_load.stop().await;
     let handles: Vec<_> = others
         .iter()
         .filter_map(|name| run.cluster.handle(name))
@@ -268,10 +268,10 @@ pub(super) async fn beside_old_cluster(run: &Run, load: &Load) -> Result<(), Fai
         ended: run.now(),
     };
     checks::all_kept(run, &old.writes, &keys);
-    if let Some(key) = keys.keys().find(|key| key.starts_with("w/new")) {
+    if let Some(write) = new_load.writes().iter().find(|write| write.is_in(&keys)) {
         return Err(failure!(
             OldMembers,
-            "old_member_accepted: the old cluster has {key}"
+            "old_member_accepted: the old cluster has {write:?}"
         ));
     }
     run.power_off(&others).await;

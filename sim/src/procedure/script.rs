@@ -14,11 +14,10 @@ use crate::recovery::storage::MemoryStorage;
 use crate::run::ending::RECOVERY_MAX;
 use crate::run::plan::PlannedStep;
 use crate::run::report::Report;
-use crate::run::{finish_report, set_limits};
+use crate::run::{count_clients, finish_report, set_limits, with_clients};
 use crate::trace::symptom::Symptoms;
 use crate::trace::timeline::Timeline;
 use crate::trace::{Level, Recorder, micros};
-use base::error::Error;
 use futures::future::{join_all, try_join_all};
 use rand::Rng;
 use scenarios::Failure;
@@ -26,6 +25,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use workloads::keys::history::HistoryRecorder;
 use workloads::salt::Salted;
 
 /// One run of a script. A clone is the same run.
@@ -43,10 +43,12 @@ pub(crate) struct Script {
 
 pub(crate) struct Progress {
     pub(crate) rng: Salted,
-    /// Measures, commands, labels and the numbers of the clients, so far.
+    /// Measures, commands and labels, so far.
     pub(crate) report: Report,
-    /// The start of the script, and the answers to clients.
-    pub(crate) timeline: Timeline,
+    /// When the script began.
+    pub(crate) start: Duration,
+    /// One for each [`Load`](super::load::Load).
+    pub(super) histories: Vec<HistoryRecorder>,
     /// The files that the operator's commands can read, by name.
     files: BTreeMap<&'static str, Vec<u8>>,
 }
@@ -58,7 +60,8 @@ impl Script {
         let progress = Progress {
             rng: world.stream(name),
             report: Report::of(&cluster.plan),
-            timeline: Timeline::default(),
+            start: Duration::ZERO,
+            histories: Vec::new(),
             files: BTreeMap::new(),
         };
         Script {
@@ -205,26 +208,6 @@ impl Script {
         *worst = worst.max(value.as_secs_f64() * 1e3);
     }
 
-    /// Records the answer to a client's write that was `sent` at that time.
-    pub(crate) fn record_write<T>(&self, sent: Duration, result: &Result<T, Error>) {
-        let now_us = micros(self.now());
-        let Progress {
-            report, timeline, ..
-        } = &mut *self.progress();
-        report.operations += 1;
-        let Err(error) = result else {
-            report.acknowledged += 1;
-            return timeline.acknowledged_us.push(now_us);
-        };
-        let code = format!("{:?}", error.code);
-        *report.errors.entry(code).or_default() += 1;
-        if error.outcome_unknown {
-            timeline.unknown_us.push(micros(sent));
-        } else {
-            timeline.refused_us.push(now_us);
-        }
-    }
-
     /// Records `seaworthy <line>`, which ends now.
     fn record_command(&self, line: &str, began: Duration, printed: &Printed) {
         for output in printed.text.lines() {
@@ -232,7 +215,7 @@ impl Script {
                 .log(HOST, Level::Detail, format!("  {output}"));
         }
         let mut progress = self.progress();
-        let at_ms = (micros(began) - progress.timeline.start_us) / 1_000;
+        let at_ms = micros(began - progress.start) / 1_000;
         progress.report.commands.push(CommandRun {
             at_ms,
             line: line.to_owned(),
@@ -261,10 +244,17 @@ impl Script {
         }
         report.commands.sort_by_key(|command| command.at_ms);
         let mut timeline = Timeline {
+            start_us: micros(progress.start),
             calm_us: micros(end),
             end_us: micros(end),
-            ..progress.timeline.clone()
+            ..Timeline::default()
         };
+        for history in &progress.histories {
+            count_clients(&mut report, &history.lock());
+            timeline = with_clients(timeline, &history.lock());
+        }
+        timeline.acknowledged_us.sort_unstable();
+
         for cluster in clusters {
             let recorded = cluster.recorder.read(|recorded| recorded.timeline.cloned());
             // There is none unless lines are recorded.
@@ -278,17 +268,6 @@ impl Script {
         report.timeline = Some(timeline);
         report
     }
-}
-
-/// The longest time within `span` without an acknowledgement. Their times must be in order.
-pub(crate) fn longest_pause(
-    acknowledged: impl Iterator<Item = Duration>,
-    span: Range<Duration>,
-) -> Duration {
-    let within = acknowledged.filter(|at| span.contains(at));
-    let moments = Vec::from_iter([span.start].into_iter().chain(within).chain([span.end]));
-    let pauses = moments.windows(2).map(|pair| pair[1] - pair[0]);
-    pauses.max().unwrap_or_default()
 }
 
 /// Carries out the steps that fall to the cluster with the index `at`. The last share of a step,

@@ -207,7 +207,11 @@ impl Expected {
     }
 }
 
-async fn shared_objects(cluster: &Cluster, with_topics: bool) -> Result<BTreeSet<String>, Failure> {
+/// Describes what a standby shares with its primary, apart from keys and records.
+pub(crate) async fn shared_objects(
+    cluster: &Cluster,
+    with_topics: bool,
+) -> Result<BTreeSet<String>, Failure> {
     let state = current_state(cluster).await?;
     let mut all = objects(cluster, with_topics).await?;
     all.extend(catalog(&state).into_keys());

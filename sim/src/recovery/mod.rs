@@ -11,6 +11,9 @@ pub(crate) mod schedule;
 mod standby;
 pub(crate) mod storage;
 
+pub(crate) use claims::shared_objects;
+pub(crate) use standby::change_catalog;
+
 use crate::cluster::shell::{Printed, Shell};
 use crate::cluster::{Cluster, setup};
 use crate::run::ending::{Workload, eventually};
@@ -130,7 +133,11 @@ async fn compare_objects(source: &Cluster, copy: &Cluster) -> Result<(), Failure
     }
 }
 
-async fn objects(cluster: &Cluster, with_topics: bool) -> Result<BTreeSet<String>, Failure> {
+/// Describes each service, secret and, if wanted, topic by all that a copy must keep of it.
+pub(crate) async fn objects(
+    cluster: &Cluster,
+    with_topics: bool,
+) -> Result<BTreeSet<String>, Failure> {
     let leader = leader(cluster)?;
     let (state, mut objects) = (leader.cluster(), BTreeSet::new());
     for service in state

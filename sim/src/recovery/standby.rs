@@ -332,7 +332,7 @@ impl Pair {
 }
 
 /// Without stacks, services and secrets change too rarely to meet a fault within a standby's round.
-async fn change_catalog(source: Cluster, choice: u32) -> Option<()> {
+pub(crate) async fn change_catalog(source: Cluster, choice: u32) -> Option<()> {
     let leader = source.leader_handle()?;
     let (name, text) = (format!("followed{}", choice % 5), choice.to_string());
     let condition = PutCondition::None;

@@ -3,9 +3,11 @@
 use crate::cluster::Cluster;
 use crate::cluster::operator::NoJournal;
 use crate::env::task::{JoinHandle, spawn};
+use crate::keys::key_history::read_all;
 use crate::traffic::caller::HOST;
 use crate::traffic::{Application, Order, floating_ip};
 use base::sync::lock;
+use base::types::Consistency;
 use madsim::time::{sleep, timeout};
 use proxy::table::DOMAIN;
 use rehearsal::{
@@ -104,16 +106,17 @@ impl Users {
     pub(super) async fn check_writes(&self, layout: &Layout) {
         let (cluster, recorder) = (&self.cluster, &self.cluster.recorder);
         if let Some(leader) = cluster.leader_handle() {
-            match crate::procedure::read_keys(&leader).await {
+            match read_all(&leader, Consistency::Linearizable).await {
                 Ok(found) => {
+                    let found = BTreeSet::from_iter(found.kvs.iter().map(|kv| &kv.key[..]));
                     if let Some(key) = lock(&self.acknowledged_keys)
                         .iter()
-                        .find(|key| !found.contains_key(*key))
+                        .find(|key| !found.contains(key.as_bytes()))
                     {
                         recorder.fail(failure!(Durability, "acknowledged_writes_lost: {key}"));
                     }
                 }
-                Err(failure) => recorder.fail(failure),
+                Err(error) => recorder.fail(failure!("reading the keys: {error}")),
             }
         }
         let mut fetcher = Fetcher::new(self.kafka_client(), self.records.clone(), None);

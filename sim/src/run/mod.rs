@@ -318,9 +318,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         recorder,
     );
     report.calls += workers.calls.len() as u64;
-    report.operations += history.operations.len() as u64;
-    report.acknowledged = history.acknowledged.len() as u64;
-    report.errors = history.errors.clone();
+    count_clients(report, &history);
     report.labels = happened
         .labels
         .into_iter()
@@ -344,13 +342,20 @@ pub(crate) async fn supervise(cluster: Cluster) {
     }
 }
 
+/// Adds the requests of the key clients, and their outcomes.
+pub(crate) fn count_clients(report: &mut Report, history: &History) {
+    report.operations += history.operations.len() as u64;
+    report.acknowledged += history.acknowledged.len() as u64;
+    for (code, count) in &history.errors {
+        *report.errors.entry(code.clone()).or_default() += count;
+    }
+}
+
 /// Adds to a timeline when writes were acknowledged, refused, or left with an unknown outcome.
-fn with_clients(mut timeline: Timeline, history: &History) -> Timeline {
-    timeline.acknowledged_us = history
-        .acknowledged
-        .iter()
-        .map(|(_, at)| at / 1_000)
-        .collect();
+pub(crate) fn with_clients(mut timeline: Timeline, history: &History) -> Timeline {
+    let acknowledged_us = history.acknowledged.iter().map(|(_, at)| at / 1_000);
+    timeline.acknowledged_us.extend(acknowledged_us);
+
     let measured = history
         .operations
         .iter()

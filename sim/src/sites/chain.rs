@@ -4,16 +4,19 @@ use super::checks::{self, Data};
 use super::{NAMES, Pair};
 use crate::cluster::Cluster;
 use crate::env::task::spawn;
+use crate::keys::key_history::read_all;
 use crate::run::ending::RECOVERY_MAX;
 use crate::run::set_limits;
 use crate::trace::Level;
+use base::types::Consistency;
 use cluster_types::site::{Site, SiteRole};
-use kv::command::{KeyValue, Put};
+use kv::command::Put;
 use manager_api::Handle;
 use scenarios::{Failure, failure};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use workloads::keys::KeyValue;
 
 const NAME: &str = "north";
 const EXPORT: &str = "north.jsonl";
@@ -102,10 +105,10 @@ impl Chain {
             };
             // Before the keys, which must be at least this new.
             let synced_ms = leader.site().and_then(|site| site.synced_ms);
-            let Some(keys) = checks::read_keys(&leader, "w/", "w0").await else {
+            let Ok(keys) = read_all(&leader, Consistency::Local).await else {
                 continue;
             };
-            self.note(&pair, &names(&keys), synced_ms);
+            self.note(&pair, &names(&keys.kvs), synced_ms);
             if pair.draw(0..10) == 0 && write(&leader).await {
                 return pair.recorder.fail(failure!(
                     OnePrimary,
@@ -116,14 +119,14 @@ impl Chain {
     }
 
     fn note(&self, pair: &Pair, keys: &BTreeSet<String>, synced_ms: Option<u64>) {
-        let (shared, mut own) = (pair.pair_state(), self.state());
-        for write in &shared.acknowledged {
+        let mut own = self.state();
+        for write in pair.writes() {
             // In mode `manual`, its source may be an old primary that does not know of the new one.
             let is_known = pair.has_lease || write.site == own.primary;
-            if keys.contains(&write.key) {
-                own.shown.insert(write.key.clone());
+            if keys.contains(&write.insert.key) {
+                own.shown.insert(write.insert.key.clone());
             } else if is_known && Some(write.acknowledged_ms) < synced_ms {
-                own.lacked.insert(write.key.clone());
+                own.lacked.insert(write.insert.key.clone());
             }
         }
     }
@@ -155,8 +158,8 @@ impl Chain {
                     self.state().export = text.to_owned();
                 }
             } else if site.iter().any(|site| site.synced_ms > Some(began_ms)) {
-                let own = checks::read(self.cluster.leader_handle()).await;
-                if own.is_some() && own == checks::read(pair.leader(primary)).await {
+                let own = checks::read(&self.cluster).await;
+                if own.is_some() && own == checks::read(&pair.sites[primary]).await {
                     self.state().primary = primary;
                     return self.check(&names(&data.keys));
                 }

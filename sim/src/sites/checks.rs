@@ -2,80 +2,33 @@
 
 use super::Pair;
 use super::load::Write;
+use crate::cluster::Cluster;
+use crate::keys::key_history::read_all;
+use crate::recovery::shared_objects;
 use crate::run::ending::eventually;
 use base::types::Consistency;
-use bytes::Bytes;
 use cluster_types::site::Failover;
-use kv::command::{Get, KeyValue};
-use manager_api::Handle;
 use scenarios::{Failure, Incident, failure};
-use service::Spec;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
+use workloads::keys::KeyValue;
 
-/// Everything that two sites share.
+/// The clients' other leases outlast the run.
+const SHORT_LEASE_MS_MAX: u64 = 60_000;
+
+/// Everything that two sites share, apart from topics.
 #[derive(PartialEq)]
 pub(super) struct Data {
     pub(super) keys: Vec<KeyValue>,
-    /// Ids and times to live.
-    leases: Vec<(u64, u64)>,
-    services: BTreeMap<String, Spec>,
-    /// Versions and values.
-    secrets: BTreeMap<String, (u64, Vec<u8>)>,
+    objects: BTreeSet<String>,
 }
 
-pub(super) async fn read_keys(
-    handle: &Handle,
-    start: &'static str,
-    end: &'static str,
-) -> Option<Vec<KeyValue>> {
-    let get = Get {
-        key: start.into(),
-        range_end: end.into(),
-        // Without a limit.
-        selection: Some(Default::default()),
-        ..Get::default()
-    };
-    Some(handle.read(get, Consistency::Local, None).await.ok()?.0.kvs)
-}
-
-pub(super) async fn read(handle: Option<Handle>) -> Option<Data> {
-    let handle = handle?;
-    let (state, _) = handle
-        .read_cluster(Consistency::Linearizable, None)
-        .await
-        .ok()?;
-    let services = state
-        .fleet
-        .view
-        .services
-        .values()
-        .filter(|service| !service.removing);
-    let services = services.map(|service| {
-        (
-            service.current.spec.name.clone(),
-            (*service.current.spec).clone(),
-        )
-    });
-    let leases = handle.leases(None).await.ok()?;
-    let mut secrets = BTreeMap::new();
-    for name in state
-        .fleet
-        .secrets
-        .keys()
-        .filter(|name| !cluster_types::is_internal_secret(name))
-    {
-        let (version, value) = handle.open_secret(&state, name).await.ok()??;
-        secrets.insert(name.clone(), (version, value.to_vec()));
-    }
+pub(super) async fn read(site: &Cluster) -> Option<Data> {
+    let objects = shared_objects(site, false).await.ok()?;
+    let keys = read_all(&site.leader_handle()?, Consistency::Local).await;
     Some(Data {
-        keys: read_keys(&handle, "a", "z").await?,
-        leases: leases
-            .iter()
-            .map(|lease| (lease.id.0, lease.ttl_ms))
-            .collect(),
-        services: services.collect(),
-        secrets,
+        keys: keys.ok()?.kvs,
+        objects,
     })
 }
 
@@ -84,20 +37,30 @@ pub(super) async fn wait_until_equal(pair: &Pair, primary: usize) -> Result<Data
     eventually(async || {
         pair.pause(400..500).await;
         let is_quiet = pair.pair_state().in_flight == 0;
-        let both = read(pair.leader(primary))
+        let has_short_lease = has_short_lease(&pair.sites[primary]).await;
+        let both = read(&pair.sites[primary])
             .await
-            .zip(read(pair.leader(1 - primary)).await);
+            .zip(read(&pair.sites[1 - primary]).await);
+
         let difference = match both.filter(|_| is_quiet) {
-            None => "a site cannot be read",
-            Some((a, b)) if a.keys != b.keys => "the keys differ",
-            Some((a, b)) if a.leases != b.leases => "the leases differ",
-            Some((a, b)) if a != b => "the services or secrets differ",
-            Some((a, _)) if a.keys.iter().any(|kv| kv.lease != 0) => "a lease does not expire",
+            None => "a site cannot be read".to_owned(),
+            Some((a, b)) if a.keys != b.keys => "the keys differ".to_owned(),
+            Some((a, b)) if a != b => format!("only one has {:?}", &a.objects ^ &b.objects),
+            Some(_) if has_short_lease != Some(false) => "a lease does not expire".to_owned(),
             Some((a, _)) => return Ok(a),
         };
         Err(failure!(SitesEqual, "sites_differ: {difference}"))
     })
     .await
+}
+
+async fn has_short_lease(site: &Cluster) -> Option<bool> {
+    let leases = site.leader_handle()?.leases(None).await.ok()?;
+    Some(
+        leases
+            .iter()
+            .any(|lease| lease.ttl_ms <= SHORT_LEASE_MS_MAX),
+    )
 }
 
 /// Checks the writes of an incident against the final state. `former` was the primary before it.
@@ -108,7 +71,7 @@ pub(super) fn check_writes(
     printed: Option<Failover>,
     state: &Data,
 ) -> Result<(), Failure> {
-    let writes = std::mem::take(&mut pair.pair_state().acknowledged);
+    let writes = pair.take_writes();
     let keeps_roles = matches!(
         incident,
         Incident::WitnessLost
@@ -127,7 +90,7 @@ pub(super) fn check_writes(
     let loss = printed.and_then(|failover| Some((failover.revision, failover.loss?)));
     let last_old = writes.iter().rfind(|write| write.site == former);
     if let (Some(old), Some(new)) = (last_old, writes.iter().find(|write| write.site != former)) {
-        if old.sent_ms > new.acknowledged_ms {
+        if old.insert.sent > new.insert.acknowledged {
             if pair.has_lease || loss.is_none() {
                 return Err(failure!(
                     OnePrimary,
@@ -143,20 +106,14 @@ pub(super) fn check_writes(
             pair.recorder.sometimes("sites switched without loss");
         }
     }
-    let kept: BTreeMap<&Bytes, u64> = state
-        .keys
-        .iter()
-        .map(|kv| (&kv.key, kv.mod_revision))
-        .collect();
-    let is_lost =
-        |write: &&Write| kept.get(&Bytes::from(write.key.clone())) != Some(&write.revision);
+    let is_lost = |write: &&Write| !write.insert.is_in(&state.keys);
     let lost: Vec<&Write> = writes.iter().filter(is_lost).collect();
     // The printed time is that of a manager's clock.
     let clock_error_ms = pair.pair_state().clock_error_ms;
     for write in &lost {
         let is_printed = loss.is_some_and(|(revision, loss)| {
             write.site == former
-                && write.revision > revision
+                && write.insert.revision > revision
                 && write.acknowledged_ms + clock_error_ms >= loss.since_ms
         });
         if !is_printed {
@@ -192,16 +149,18 @@ fn check_export(pair: &Pair, lost: &[&Write]) -> Result<(), Failure> {
         .first()
         .and_then(|header| header["history_after"].as_u64());
     for write in lost {
-        let has = |kind: &str, key: &str| {
-            let mut own = lines
-                .iter()
-                .filter(|line| line["revision"] == write.revision);
-            own.any(|line| line["type"] == kind && line["key"] == key)
+        let own = lines
+            .iter()
+            .filter(|line| line["revision"] == write.insert.revision);
+        let keys = |kind: &str| {
+            let of_kind = own.clone().filter(|line| line["type"] == kind);
+            BTreeSet::from_iter(of_kind.filter_map(|line| line["key"].as_str().map(str::to_owned)))
         };
-        let has_rest =
-            has("put", "t/1") && has("put", "t/2") && has("delete", "toggle") == write.has_deleted;
-        let is_compacted = Some(write.revision) <= history_after;
-        if !(has("put", &write.key) && (has_rest || is_compacted)) {
+        let has_all = keys("put") == write.insert.puts && keys("delete") == write.insert.deletes;
+
+        // Of compacted revisions, only the keys that nobody has changed since are left.
+        let is_compacted = Some(write.insert.revision) <= history_after;
+        if !(has_all || is_compacted && keys("put").contains(&write.insert.key)) {
             return Err(failure!(
                 SiteExport,
                 "site_export_incomplete: {write:?} is missing"

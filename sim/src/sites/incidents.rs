@@ -2,7 +2,6 @@
 
 use super::{LEASE, Pair, load, runbook, seed, witness};
 use crate::cluster::operator::HOST;
-use crate::procedure::script;
 use crate::trace::Level;
 use cluster_types::site::{Failover, Site, SiteRole};
 use kv::command::Compact;
@@ -146,7 +145,7 @@ async fn force(pair: &Pair, standby: usize, flags: &str) -> Result<Failover, Fai
 
 /// An outage during which the primary must continue.
 async fn survive(pair: &Pair, incident: Incident, standby: usize) -> Result<(), Failure> {
-    let began_ms = pair.wall_ms();
+    let began = pair.now();
     let outage = pair.outage();
     match incident {
         Incident::StandbyLost => {
@@ -157,7 +156,8 @@ async fn survive(pair: &Pair, incident: Incident, standby: usize) -> Result<(), 
         _ => pair.power_off_witness().await,
     }
     outage.await;
-    pair.measure("outage_write_pause_ms", longest_pause(pair, began_ms));
+    let pause = pair.loads[1 - standby].longest_pause(began, pair.now());
+    pair.measure("outage_write_pause_ms", pause);
     pair.show_status(1 - standby).await;
     if incident == Incident::WitnessDiskLost {
         simdisk::disk(witness::HOST).wipe();
@@ -169,14 +169,6 @@ async fn survive(pair: &Pair, incident: Incident, standby: usize) -> Result<(), 
             .sometimes("only the witness renewed the lease");
     }
     Ok(())
-}
-
-/// The longest time without an acknowledged write from `began_ms` until now.
-fn longest_pause(pair: &Pair, began_ms: u64) -> Duration {
-    let span = Duration::from_millis(began_ms)..Duration::from_millis(pair.wall_ms());
-    let state = pair.pair_state();
-    let times = state.acknowledged.iter().map(|write| write.acknowledged_ms);
-    script::longest_pause(times.map(Duration::from_millis), span)
 }
 
 /// The primary fails, and the standby must take over by itself.
@@ -197,11 +189,7 @@ async fn leave_alone(pair: &Pair, incident: Incident, standby: usize) -> Result<
         _ => pair.sites[primary].power_off_managers().await,
     }
     let has_taken_over = || {
-        let has_written = pair
-            .pair_state()
-            .acknowledged
-            .iter()
-            .any(|write| write.site == standby);
+        let has_written = pair.loads[standby].first_after(began).is_some();
         pair.site(standby)?.state.failover.filter(|_| has_written)
     };
     let failure = failure!(

@@ -1,86 +1,104 @@
 //! The clients of a site. They never move to the other site: they write whenever theirs lets them.
 
-use super::{NAMES, Pair};
+use super::{NAMES, Pair, topics};
+use crate::cluster::Cluster;
 use crate::env::task::spawn;
-use base::error::Error;
-use client::{Client, Options, Retry, WriteOptions};
+use crate::procedure::load::{Load, Mix};
+use crate::procedure::script::Script;
+use crate::recovery::change_catalog;
 use fleet::{Command, PutCondition};
-use rt::TaskGroup;
 use scenarios::Failure;
-use serde_json::json;
 use std::time::Duration;
+use workloads::keys::Kind;
+use workloads::keys::history::Insert;
 
-/// An acknowledged transaction. It has created `key`, and set `t/1` and `t/2` to the same value.
+const MIX: Mix = Mix {
+    clients: 1,
+    kinds: &[(Kind::InsertTxn, 8), (Kind::Lease, 1)],
+    timeout: Duration::from_secs(1),
+};
+
+/// A write that a site has acknowledged.
 #[derive(Clone, Debug)]
 pub(super) struct Write {
     pub(super) site: usize,
-    pub(super) key: String,
-    /// Whether it has deleted a key, too.
-    pub(super) has_deleted: bool,
-    pub(super) revision: u64,
-    pub(super) sent_ms: u64,
+    pub(super) insert: Insert,
+    /// By the operator's wall clock, to compare with the times that commands print.
     pub(super) acknowledged_ms: u64,
 }
 
-pub(super) fn start(pair: &Pair, site: usize) {
-    let (pair, host) = (pair.clone(), format!("client-{}", NAMES[site]));
-    spawn(async move {
-        let options = Options {
-            timeout: Duration::from_secs(1),
-            retry: Retry::never(),
-            sessions: false,
-            follow_leader: false,
-            ..pair.sites[site].access.client_options()
-        };
-        let tasks = TaskGroup::default();
-        let client = pair.sites[site].client(&host, &tasks, options);
-        for number in 0.. {
-            pair.pause(30..200).await;
-            if !pair.pair_state().is_writing {
-                continue;
-            }
-            pair.pair_state().in_flight += 1;
-            // Refusals are expected.
-            if write(&pair, site, &client, number).await.is_ok() {
-                change_others(&pair, site, &client, number).await.ok();
-            }
-            pair.pair_state().in_flight -= 1;
-        }
-    });
+/// The key clients of a site.
+pub(super) fn of_site(script: &Script, site: usize, cluster: &Cluster) -> Load {
+    let name = format!("client-{}", NAMES[site]);
+    Load::new(script, &name, &MIX, cluster, &cluster.manager_names())
 }
 
-async fn write(pair: &Pair, site: usize, client: &Client, number: u64) -> Result<(), Error> {
-    let key = format!("w/{}{number}", NAMES[site]);
-    // Some revisions are larger than a batch.
-    let value = key.repeat(if pair.draw(0..10) == 0 { 600 } else { 1 });
-    let put = |key: &str, value: &str| json!({ "put": { "key": key, "value": value } });
-    let both = [put("t/1", &value), put(&key, "1"), put("t/2", &value)];
-    let with = |step| [&both[..], &[step]].concat();
-    let txn = json!({
-        "compare": [{ "key": "toggle", "relation": "greater", "number": 0 }],
-        "success": with(json!({ "delete": { "key": "toggle" } })),
-        "failure": with(put("toggle", "1")),
-    });
-    let (sent, sent_ms) = (pair.now(), pair.wall_ms());
-    let txn = serde_json::from_value(txn).expect("a transaction");
-    let result = client.txn(&txn).await;
-    pair.record_write(sent, &result);
-    let done = result?;
-    pair.pair_state().acknowledged.push(Write {
-        site,
-        key,
-        has_deleted: done.succeeded,
-        revision: done.place.revision.0,
-        sent_ms,
-        acknowledged_ms: pair.wall_ms(),
-    });
-    Ok(())
+impl Pair {
+    pub(super) fn start_clients(&self, site: usize) {
+        self.loads[site].start();
+        topics::start(self, site);
+
+        let pair = self.clone();
+        spawn(async move {
+            loop {
+                pair.pause(100..800).await;
+                let choice = pair.draw(0..1 << 32) as u32;
+                pair.unless_resting(change_catalog(pair.sites[site].clone(), choice))
+                    .await;
+            }
+        });
+    }
+
+    /// Stops the clients of both sites, and waits for their last requests for keys.
+    pub(super) async fn rest(&self) {
+        self.pair_state().is_writing = false;
+        tokio::join!(self.loads[0].stop(), self.loads[1].stop());
+    }
+
+    /// Starts them again after [`Pair::rest`].
+    pub(super) fn resume(&self) {
+        self.pair_state().is_writing = true;
+        self.loads.iter().for_each(Load::start);
+    }
+
+    /// Runs `request` unless the clients rest. Refusals are expected.
+    pub(super) async fn unless_resting(&self, request: impl Future) {
+        if self.pair_state().is_writing {
+            self.pair_state().in_flight += 1;
+            request.await;
+            self.pair_state().in_flight -= 1;
+        }
+    }
+
+    /// The writes of both sites since the last incident, in the order of their acknowledgements.
+    pub(super) fn writes(&self) -> Vec<Write> {
+        let run_start_ms = self.wall_ms() - self.now().as_millis() as u64;
+        let mut writes = Vec::new();
+        for (site, load) in self.loads.iter().enumerate() {
+            writes.extend(load.writes().into_iter().map(|insert| Write {
+                site,
+                acknowledged_ms: run_start_ms + insert.acknowledged.as_millis() as u64,
+                insert,
+            }));
+        }
+        writes.sort_by_key(|write| write.insert.acknowledged);
+        writes
+    }
+
+    /// The same, at the end of an incident.
+    pub(super) fn take_writes(&self) -> Vec<Write> {
+        let writes = self.writes();
+        for load in self.loads.iter() {
+            load.take_writes();
+        }
+        writes
+    }
 }
 
 /// Creates and removes a service about as fast as the standby can ask for it. The clients stop,
 /// because any later change makes the standby compare all services again.
 pub(super) async fn flap_service(pair: &Pair, site: usize) -> Result<(), Failure> {
-    pair.pair_state().is_writing = false;
+    pair.rest().await;
     let put = Command::ServicePut {
         spec: service::Spec::new("flapping", &["run"]),
         condition: PutCondition::None,
@@ -97,52 +115,4 @@ pub(super) async fn flap_service(pair: &Pair, site: usize) -> Result<(), Failure
         pair.pause(60..180).await;
     }
     Ok(())
-}
-
-/// Sometimes changes a lease, a service or a secret.
-async fn change_others(
-    pair: &Pair,
-    site: usize,
-    client: &Client,
-    number: u64,
-) -> Result<(), Error> {
-    let Some(leader) = pair.leader(site) else {
-        return Ok(());
-    };
-    let (name, text) = (format!("n{}", pair.draw(0..3)), format!("{site}-{number}"));
-    let (condition, timeout) = (PutCondition::None, Some(Duration::from_secs(1)));
-    let command = match pair.draw(0..24) {
-        0 => return client.grant_lease(600_000).await.map(drop),
-        1 | 2 => {
-            let lease = Some(
-                client
-                    .grant_lease(1_500 / u64::from(pair.speedup()))
-                    .await?
-                    .id,
-            );
-            let options = WriteOptions {
-                lease,
-                ..WriteOptions::default()
-            };
-            return client
-                .put(format!("leased/{name}").as_bytes(), text, options)
-                .await
-                .map(drop);
-        }
-        3 | 4 => {
-            let is_new = !leader.cluster().fleet.secrets.contains_key(&name);
-            return leader
-                .put_secret(&name, &text.into_bytes().into(), is_new, timeout)
-                .await
-                .map(drop);
-        }
-        5 => Command::SecretRemove { name },
-        6 | 7 => Command::ServicePut {
-            spec: service::Spec::new(&name, &[&text]),
-            condition,
-        },
-        8 => Command::ServiceRemove { name, condition },
-        _ => return Ok(()),
-    };
-    leader.command(&command, timeout).await.map(drop)
 }

@@ -22,6 +22,7 @@ mod witness;
 use crate::cluster::Cluster;
 use crate::env::task::spawn;
 use crate::env::world::SimWorld;
+use crate::procedure::load::Load;
 use crate::procedure::script::Script;
 use crate::run::plan::Plan;
 use crate::run::report::Report;
@@ -58,6 +59,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 struct Pair {
     script: Script,
     sites: [Cluster; 2],
+    loads: Arc<[Load; 2]>,
     chain: Option<chain::Chain>,
     settings: Sites,
     has_lease: bool,
@@ -80,10 +82,8 @@ struct PairState {
     primary: usize,
     /// Whether clients write.
     is_writing: bool,
-    /// Requests of clients that have not ended.
+    /// Requests for topics, services and secrets that have not ended.
     in_flight: u32,
-    /// Writes that were acknowledged since the last incident.
-    acknowledged: Vec<load::Write>,
     topics: topics::History,
     /// Since when the link between the sites is cut.
     cut_at: Option<Duration>,
@@ -111,6 +111,10 @@ pub(crate) async fn simulate(
     let has_lease = script.progress().rng.random::<f64>() < sites.lease_share || sites.witness;
     let pair = Pair {
         chain: sites.follower.then(|| chain::Chain::start(&first)),
+        loads: Arc::new([
+            load::of_site(&script, 0, &first),
+            load::of_site(&script, 1, &second),
+        ]),
         sites: [first, second],
         settings: sites.clone(),
         has_lease,
@@ -126,7 +130,7 @@ pub(crate) async fn simulate(
     };
 
     pair.follow(&pair.sites, pair.run(sites, monitor)).await;
-    pair.pair_state().is_writing = false;
+    pair.rest().await;
     pair.stop_witness();
     pair.finish(&pair.sites).await
 }
@@ -140,14 +144,13 @@ impl Pair {
                 .network
                 .slow(&from, &to, delay, Duration::from_secs(3_600));
         }
-        load::start(self, 0);
-        topics::start(self, 0);
+        self.start_clients(0);
         self.linger(200..1_500).await;
         self.pair("").await?;
-        load::start(self, 1);
-        topics::start(self, 1);
+        self.start_clients(1);
         spawn(self.clone().watch_roles_and_clocks());
         self.settle().await?;
+        self.resume();
         if let Some(chain) = &self.chain {
             chain.join(self, delay).await?;
         }
@@ -175,13 +178,11 @@ impl Pair {
             self.linger(500..1_500).await;
             let former = self.pair_state().primary;
             let state = self.settle().await?;
-            // `state` must have all acknowledged writes.
-            self.pair_state().is_writing = false;
             if let Err(failure) = resume::check(self, former).await {
                 self.recorder.fail(failure);
             }
             checks::check_writes(self, incident, former, printed, &state)?;
-            self.pair_state().is_writing = true;
+            self.resume();
         }
         if monitor.is_some() {
             // Alerts must end.
@@ -190,7 +191,8 @@ impl Pair {
         Ok(())
     }
 
-    /// Ends all faults, lets a fenced site rejoin, and waits until both sites are equal.
+    /// Ends all faults, lets a fenced site rejoin, and waits until both sites are equal. The
+    /// clients rest from then on, so the result has all their writes.
     async fn settle(&self) -> Result<checks::Data, Failure> {
         let (healed, cut_at) = (self.recorder.now(), self.pair_state().cut_at.take());
         if let Some(cut_at) = cut_at {
@@ -226,7 +228,7 @@ impl Pair {
         }
         self.wait_until_synced(1 - primary).await?;
         self.measure("standby_ready_ms", self.recorder.now() - healed);
-        self.pair_state().is_writing = false;
+        self.rest().await;
         let began = self.recorder.now();
         let state = checks::wait_until_equal(self, primary).await?;
         self.measure("sites_equal_ms", self.recorder.now() - began);
@@ -235,7 +237,6 @@ impl Pair {
             chain.settle(self, &state).await?;
         }
         self.wait_for_hooks().await?;
-        self.pair_state().is_writing = true;
         Ok(state)
     }
 

@@ -1,6 +1,5 @@
 //! After a failover, a client of the former primary resumes its watch at the new one.
 
-use super::load::Write;
 use super::{NAMES, Pair};
 use crate::run::ending::RECOVERY_MAX;
 use base::error::Code;
@@ -9,16 +8,13 @@ use client::watch::WatchUpdate;
 use client::{Client, Range};
 use rt::TaskGroup;
 use scenarios::{Failure, failure};
+use workloads::keys::INSERTED_PREFIX;
+use workloads::keys::history::Insert;
 
 /// `former` was the primary before the incident.
 pub(super) async fn check(pair: &Pair, former: usize) -> Result<(), Failure> {
     let primary = pair.pair_state().primary;
-    let write = pair
-        .pair_state()
-        .acknowledged
-        .iter()
-        .rfind(|write| write.site == former)
-        .cloned();
+    let write = pair.loads[former].writes().pop();
     let Some(write) = write.filter(|_| primary != former) else {
         return Ok(());
     };
@@ -32,8 +28,11 @@ pub(super) async fn check(pair: &Pair, former: usize) -> Result<(), Failure> {
 }
 
 /// A watch from the revision of `write` begins with that write, or is refused.
-async fn resume_watch(pair: &Pair, client: &Client, write: &Write) -> Result<(), Failure> {
-    let (range, from) = (Range::Prefix("w/".into()), Revision(write.revision));
+async fn resume_watch(pair: &Pair, client: &Client, write: &Insert) -> Result<(), Failure> {
+    let (range, from) = (
+        Range::Prefix(INSERTED_PREFIX.into()),
+        Revision(write.revision),
+    );
     let watching = async {
         let mut watch = client.watch(&range, Some(from)).await?;
         loop {

@@ -88,15 +88,6 @@ fn body<T: DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).expect("a request of the API")
 }
 
-/// Runs `request` unless the clients rest. Refusals are expected.
-async fn unless_resting(pair: &Pair, request: impl Future<Output = Result<(), Error>>) {
-    if pair.pair_state().is_writing {
-        pair.pair_state().in_flight += 1;
-        request.await.ok();
-        pair.pair_state().in_flight -= 1;
-    }
-}
-
 /// Replicas of each topic: three, or all managers of a smaller site.
 fn replicas(pair: &Pair) -> i16 {
     i16::try_from(pair.sites[0].plan.nodes).map_or(3, |nodes| nodes.min(3))
@@ -121,7 +112,8 @@ async fn produce(pair: Pair, site: usize) {
     }
     for number in 0.. {
         pair.pause(20..120).await;
-        unless_resting(&pair, write_order(&pair, site, &client, number)).await;
+        pair.unless_resting(write_order(&pair, site, &client, number))
+            .await;
     }
 }
 
@@ -187,11 +179,7 @@ async fn transact(pair: Pair, site: usize) {
     };
     loop {
         pair.pause(50..100).await;
-        let running = async {
-            producer.run(replicas(&pair)).await;
-            Ok(())
-        };
-        unless_resting(&pair, running).await;
+        pair.unless_resting(producer.run(replicas(&pair))).await;
     }
 }
 

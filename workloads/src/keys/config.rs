@@ -45,6 +45,12 @@ pub enum Kind {
     /// etcd's services `Cluster`, `Maintenance` and `Auth`.
     Maintenance,
     Invalid,
+    /// A put of a new key that nobody changes later, so its loss shows in any later state. The
+    /// client library retries it in a session.
+    Insert,
+    /// A transaction with such a put, which also overwrites, creates and deletes other keys. It is
+    /// sent once.
+    InsertTxn,
 }
 
 impl Kind {
@@ -159,6 +165,16 @@ impl Profile {
         Profile {
             etcd_share: 1.0,
             ..Profile::measured(config, clients, 1)
+        }
+    }
+
+    /// Clients whose acknowledged writes can be looked for after a disaster: see
+    /// [`History::inserts`](super::history::History::inserts).
+    pub fn inserting(config: &ClientConfig, clients: u32, kinds: &[(Kind, u32)]) -> Profile {
+        Profile {
+            kinds: Swarm::fixed(kinds.iter().copied()),
+            has_options: true,
+            ..Profile::measured(config, clients, 0)
         }
     }
 

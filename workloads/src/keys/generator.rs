@@ -3,7 +3,7 @@
 
 use super::check::model::{KEY_BYTES_MAX, TXN_STEPS_MAX, conflict};
 use super::history::{Api, History, Lease, Operation, Reply, Request, Role, branch};
-use super::{ChangeLog, Kind, Profile, UNBOUNDED, prefix_end};
+use super::{ChangeLog, INSERTED_PREFIX, Kind, Profile, UNBOUNDED, prefix_end};
 use crate::salt::Salted;
 use base::types::Revision;
 use bytes::Bytes;
@@ -152,7 +152,7 @@ impl Generator {
             request,
             ..Operation::default()
         };
-        if api == Api::Http {
+        if api == Api::Http && kind != Kind::Insert {
             self.add_http_options(kind, &mut operation);
         }
         operation
@@ -186,6 +186,8 @@ impl Generator {
                 self.puts("large-", 0..count, len)
             }
             Kind::Invalid => self.invalid(),
+            Kind::Insert => self.insert(),
+            Kind::InsertTxn => self.insert_txn(),
             Kind::Swap => pb::Operation::Put(pb::PutRequest {
                 prev_kv: true,
                 ..self.put()
@@ -372,6 +374,35 @@ impl Generator {
         pb::Operation::Txn(pb::TxnRequest {
             success: branch(puts),
             ..Default::default()
+        })
+    }
+
+    fn insert(&mut self) -> pb::Operation {
+        let key = format!("{INSERTED_PREFIX}{:016x}", self.rng.random::<u64>());
+        plain_put(key, 0)
+    }
+
+    /// Every other one deletes the key `toggle`, and the rest create it.
+    fn insert_txn(&mut self) -> pb::Operation {
+        // Some revisions are larger than a batch of a standby.
+        let len = if self.rng.random_bool(0.1) { 5_000 } else { 8 };
+        let puts = [plain_put("t/1", len), self.insert(), plain_put("t/2", len)];
+        let with = |step| branch(puts.iter().cloned().chain([step]));
+
+        let exists = pb::Compare {
+            result: pb::CompareResult::Greater as i32,
+            key: "toggle".into(),
+            target_union: Some(TargetUnion::Version(0)),
+            ..Default::default()
+        };
+        let delete = pb::DeleteRangeRequest {
+            key: "toggle".into(),
+            ..Default::default()
+        };
+        pb::Operation::Txn(pb::TxnRequest {
+            compare: vec![exists],
+            success: with(pb::Operation::DeleteRange(delete)),
+            failure: with(plain_put("toggle", 0)),
         })
     }
 
@@ -574,4 +605,12 @@ impl Generator {
             fragment: api == Api::Etcd && self.rng.random(),
         }
     }
+}
+
+fn plain_put(key: impl Into<Bytes>, value_len: usize) -> pb::Operation {
+    pb::Operation::Put(pb::PutRequest {
+        key: key.into(),
+        value: vec![b'v'; value_len].into(),
+        ..Default::default()
+    })
 }

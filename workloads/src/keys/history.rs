@@ -3,14 +3,14 @@
 //! Requests use etcd's messages, which can express nearly everything that the HTTP API can. An
 //! [`Operation`] is one logical request, however often it was retried. All times are virtual.
 
-use super::prefix_end;
+use super::{INSERTED_PREFIX, prefix_end};
 use base::sync::lock;
 use base::types::SessionId;
 use bytes::Bytes;
 use client::WriteOptions;
 use etcd::messages::{self as pb, KeyValue};
 use scenarios::Failure;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -158,6 +158,8 @@ pub enum Rejection {
 pub struct Response {
     /// The revision after the request, if the response states it.
     pub revision: Option<i64>,
+    /// The log entry of a write, if the response states it.
+    pub index: Option<u64>,
     /// How stale a read may be, if the response states it.
     pub age: Option<Duration>,
     /// It is the stored response of a session.
@@ -229,6 +231,76 @@ pub enum Update {
     /// The client has all events up to this revision, and may resume after it.
     Complete(i64),
     Rejected(Rejection),
+}
+
+/// An acknowledged write of [`Kind::Insert`](super::Kind::Insert) or
+/// [`Kind::InsertTxn`](super::Kind::InsertTxn).
+#[derive(Clone, Debug)]
+pub struct Insert {
+    /// The new key.
+    pub key: String,
+    /// All keys that it has put, with the new one.
+    pub puts: BTreeSet<String>,
+    pub deletes: BTreeSet<String>,
+    pub index: u64,
+    pub revision: u64,
+    /// Whether an earlier attempt was applied, and the session has responded.
+    pub is_replayed: bool,
+    pub sent: Duration,
+    pub acknowledged: Duration,
+}
+
+impl History {
+    /// In the order of their acknowledgements.
+    pub fn inserts(&self) -> impl Iterator<Item = Insert> {
+        self.operations.iter().filter_map(Insert::of)
+    }
+}
+
+impl Insert {
+    /// Whether `kvs`, which are sorted, have the key as this write has created it.
+    pub fn is_in(&self, kvs: &[KeyValue]) -> bool {
+        let found = kvs.binary_search_by(|kv| kv.key[..].cmp(self.key.as_bytes()));
+        found.is_ok_and(|at| kvs[at].mod_revision as u64 == self.revision)
+    }
+
+    fn of(operation: &Operation) -> Option<Insert> {
+        let response = operation.response()?;
+        let executed = match (&operation.request, &response.reply) {
+            (Request::Kv(pb::Operation::Txn(txn)), Reply::Txn { succeeded, .. }) => {
+                steps(if *succeeded {
+                    &txn.success
+                } else {
+                    &txn.failure
+                })
+                .collect()
+            }
+            (Request::Kv(request), _) => vec![request],
+            _ => return None,
+        };
+
+        let text = |key: &Bytes| String::from_utf8_lossy(key).into_owned();
+        let (mut puts, mut deletes) = (BTreeSet::new(), BTreeSet::new());
+        for step in executed {
+            match step {
+                pb::Operation::Put(put) => puts.insert(text(&put.key)),
+                pb::Operation::DeleteRange(delete) => deletes.insert(text(&delete.key)),
+                _ => false,
+            };
+        }
+
+        let key = puts.iter().find(|key| key.starts_with(INSERTED_PREFIX))?;
+        Some(Insert {
+            key: key.clone(),
+            puts,
+            deletes,
+            index: response.index?,
+            revision: response.revision? as u64,
+            is_replayed: response.is_replayed,
+            sent: operation.called,
+            acknowledged: operation.returned,
+        })
+    }
 }
 
 impl Operation {

@@ -27,6 +27,9 @@ pub const ETCD_EXCUSED: &[(&str, &str)] = &[
 const ONLY_UNKNOWN_MEMBERS: &str =
     "sent only for unknown members: membership changes are faults, which a plan must schedule";
 
+/// The keys of [`Kind::Insert`] and [`Kind::InsertTxn`] begin with it.
+pub const INSERTED_PREFIX: &str = "w/";
+
 /// All methods of the product's etcd API, as `Service/Method`.
 pub fn etcd_methods() -> BTreeSet<&'static str> {
     etcd::METHODS.iter().map(|(_, method)| *method).collect()

@@ -411,6 +411,7 @@ fn read(header: ReadHeader, reply: Reply) -> Response {
 fn written(header: WriteHeader, reply: Reply) -> Response {
     Response {
         revision: Some(header.revision.0 as i64),
+        index: Some(header.index.0),
         age: None,
         is_replayed: header.replayed,
         is_partial: header.partial,

@@ -68,6 +68,8 @@ impl Host {
         let role = self.draw(Generator::role);
         let route = match kind {
             Kind::BoundedGet | Kind::LocalGet | Kind::Swap => Route::Direct(self.any_manager()),
+            Kind::Insert => Route::LibrarySession,
+            Kind::InsertTxn => Route::Direct(self.usual_manager()),
             // A reader may not open a session.
             _ if role != Role::Reader && (kind == Kind::SessionPut || self.option("session")) => {
                 Route::LibrarySession
