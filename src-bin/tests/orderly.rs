@@ -289,7 +289,7 @@ fn tasks_are_stopped_although_other_processes_are_unreadable() {
     if tried.unwrap().success() {
         check_task_with_changed_title(Privileges::HidePid);
     } else {
-        test_skip::skip("cannot mount /proc here");
+        test_skip::unsupported("cannot mount /proc here");
     }
 }
 
@@ -297,7 +297,7 @@ fn tasks_are_stopped_although_other_processes_are_unreadable() {
 fn stopping_a_task_keeps_the_workers_unit() {
     match Privileges::unit() {
         Some(privileges) => check_task_with_changed_title(privileges),
-        None => test_skip::skip("cannot create cgroups here"),
+        None => test_skip::unsupported("cannot create cgroups here"),
     }
 }
 

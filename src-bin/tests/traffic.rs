@@ -430,7 +430,7 @@ fn the_proxy_outlives_its_worker_and_is_replaced_without_a_failed_call() {
 #[test]
 fn an_ipv4_publish_address_closes_the_ipv6_sockets_of_the_running_proxy() {
     if TcpListener::bind("[::1]:0").is_err() {
-        return test_skip::skip("needs IPv6");
+        return test_skip::unsupported("needs IPv6");
     }
     let dir = tempfile::tempdir().unwrap();
     let mut servers = three(dir.path());
@@ -506,9 +506,7 @@ fn etcdctl_reaches_an_etcd_task_through_routes() {
     )
     .0
     {
-        let why = "needs etcd, etcdctl and openssl";
-        assert!(std::env::var("TEST_CONTAINERS").is_err(), "{why}");
-        return test_skip::skip(why);
+        return test_skip::skip("needs etcd, etcdctl and openssl");
     }
     let dir = tempfile::tempdir().unwrap();
     let mut servers = three(dir.path());

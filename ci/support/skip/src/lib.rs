@@ -1,7 +1,7 @@
 //! Reports tests that this machine cannot run, for example without root.
 //!
 //! Rust's test harness cannot skip a test at run time: one that returns early counts as passed. So
-//! such a test calls [`skip`], and `ci/test` counts it as skipped in its summary.
+//! such a test calls [`skip`] or [`unsupported`], and `ci/test` lists it in its summary.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -10,10 +10,24 @@
 
 use std::io::Write;
 
-/// Records that the calling test is skipped because of `reason`. The caller returns afterwards.
+/// Records that the calling test lacks root or a program. The caller returns afterwards.
+///
+/// # Panics
+/// If `TEST_CONTAINERS` is set: CI provides both, and must not pass without the test.
+pub fn skip(reason: &str) {
+    let is_required = std::env::var_os("TEST_CONTAINERS").is_some();
+    assert!(
+        !is_required,
+        "TEST_CONTAINERS is set, but the test cannot run: {reason}"
+    );
+    unsupported(reason);
+}
+
+/// Records that the calling test needs a kernel feature that this machine lacks, and that no
+/// package can add. The caller returns afterwards.
 ///
 /// Appends a line to the file that `SKIPPED_TESTS` names, or else to standard error.
-pub fn skip(reason: &str) {
+pub fn unsupported(reason: &str) {
     // The harness names each test's thread after the test.
     let thread = std::thread::current();
     let test = thread.name().unwrap_or("a test");

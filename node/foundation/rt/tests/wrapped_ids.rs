@@ -28,7 +28,7 @@ async fn a_child_with_a_lower_id_is_not_taken_for_the_started_process() {
         if in_namespace(&format!("echo 100 > {LAST_ID}")) {
             assert!(in_namespace("\"$TEST\"; exit"));
         } else {
-            test_skip::skip("this system does not let the test choose process ids");
+            test_skip::unsupported("this system does not let the test choose process ids");
         }
         return;
     };

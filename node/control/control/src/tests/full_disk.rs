@@ -45,7 +45,7 @@ fn small_disk(test: &str, mib: u32) -> Option<PathBuf> {
     };
     let mount = format!("mount -t tmpfs -o size={mib}m tmpfs \"${DISK}\"");
     if !in_namespace(&mount) {
-        test_skip::skip("this system does not let the test mount a file system");
+        test_skip::unsupported("this system does not let the test mount a file system");
         return None;
     }
     let run = format!("{mount}; exec \"$TEST\" --exact {test} --nocapture");

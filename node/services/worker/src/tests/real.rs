@@ -534,7 +534,7 @@ impl TestWorker {
         let output = self.output(99);
         let is_caged = output.contains("/seaworthy-");
         if !is_caged {
-            test_skip::skip("needs cgroups");
+            test_skip::unsupported("needs cgroups");
         }
         is_caged
     }

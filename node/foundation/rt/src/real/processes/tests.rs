@@ -75,7 +75,7 @@ async fn the_end_of_a_process_whose_name_is_not_utf8_is_noticed() {
 async fn a_task_cannot_forge_the_marker_of_another() {
     let processes = OsProcesses::new(Duration::ZERO, false);
     if processes.0.groups().is_none() {
-        return test_skip::skip("needs cgroups");
+        return test_skip::unsupported("needs cgroups");
     }
     let [own, other] = ["1.1", "2.1"].map(|key| format!("{}-forger#{key}", std::process::id()));
     let forge = format!("{MARK}={other}");
@@ -127,7 +127,7 @@ async fn stop_behind_shell(processes: &OsProcesses, dir: &Path, handler: &str) -
 async fn a_program_behind_a_shell_runs_until_it_ends_or_is_killed() {
     let processes = OsProcesses::new(Duration::ZERO, false);
     if processes.0.groups().is_none() {
-        return test_skip::skip("needs cgroups");
+        return test_skip::unsupported("needs cgroups");
     }
     let [saves, ignores] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let process = stop_behind_shell(&processes, saves.path(), "sleep 0.3; touch saved; exit").await;
@@ -145,7 +145,7 @@ async fn a_program_behind_a_shell_runs_until_it_ends_or_is_killed() {
 async fn a_container_without_its_marker_and_its_runtime_is_found_by_its_cgroup() {
     let processes = OsProcesses::new(Duration::ZERO, false);
     let Some(groups) = processes.0.groups() else {
-        return test_skip::skip("needs cgroups");
+        return test_skip::unsupported("needs cgroups");
     };
     let worker = format!("/{}-titled", std::process::id());
     let hash = xxhash_rust::xxh3::xxh3_64(worker.as_bytes());

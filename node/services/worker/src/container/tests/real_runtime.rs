@@ -1,7 +1,7 @@
 //! Containers with a real runtime, where one is installed.
 
 use super::*;
-use test_skip::skip;
+use test_skip::{skip, unsupported};
 
 /// Runs the same checks with a real runtime. It is skipped, with a line on the terminal, only where
 /// the runtime cannot run its own example: no fault of the worker can cause that.
@@ -17,7 +17,7 @@ async fn a_real_runtime_behaves_like_the_fake_one() {
         lift(program, &image, &path);
     }
     if let Err(why) = run_example(&runtime, &path) {
-        return skip(&why);
+        return unsupported(&why);
     }
     let worker = TestWorker::with(root, runtime.program);
     let script = "trap 'echo told; exit 3' TERM; echo $$ $HOME; cat /data/x; echo up; while :; do sleep 0.01; done";
