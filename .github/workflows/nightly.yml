@@ -49,10 +49,13 @@ jobs:
           --features "${{ matrix.features }}"
         env:
           RUSTFLAGS: ${{ matrix.rustflags }}
+      - run: echo "$GITHUB_SHA" > target/${{ matrix.profile }}/${{ matrix.binary }}.commit
       - uses: actions/upload-artifact@v7
         with:
           name: binary-${{ matrix.binary }}
-          path: target/${{ matrix.profile }}/${{ matrix.binary }}
+          path: |
+            target/${{ matrix.profile }}/${{ matrix.binary }}
+            target/${{ matrix.profile }}/${{ matrix.binary }}.commit
           if-no-files-found: error
           overwrite: true
           retention-days: 7

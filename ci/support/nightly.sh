@@ -21,22 +21,17 @@ refuse_to_record() {
     echo "$1" > "$state/refusal"
 }
 
-# verify_prebuilt BINARY: refuses to record a pass if the binary is not from this checkout's
-# sources. A binary does not know its commit, so this goes by its version and by files.
+# verify_prebuilt BINARY: refuses to record a pass unless the binary is known to come from this
+# checkout's sources. A binary does not know its commit, so this goes by a file beside it.
 verify_prebuilt() {
-    local binary=$1 version printed changed
-    version=$(sed -n '0,/^version = /s/^version = "\(.*\)"/\1/p' Cargo.toml)
-    printed=$("$binary" --version)
-
-    if [[ ${printed##* } != "$version" ]]; then
-        refuse_to_record "$binary is $printed, not $version"
-    elif [[ -f $binary.d ]]; then
+    local binary=$1 changed
+    if [[ -f $binary.d ]]; then
         changed=$(first_changed_source "$binary")
         [[ -z $changed ]] || refuse_to_record "$binary was not built from this checkout's $changed"
-    else
-        changed=$(git log -1 --format=%ct -- '*.rs' Cargo.lock)
-        (($(stat --dereference --format=%Y "$binary") >= changed)) ||
-            refuse_to_record "$binary is older than the last commit of Rust code"
+    elif [[ ! -f $binary.commit ]]; then
+        refuse_to_record "$binary has no file .d or .commit beside it that names its sources"
+    elif ! git diff --quiet "$(<"$binary.commit")" HEAD -- . ":!$passes"; then
+        refuse_to_record "$binary was built from commit $(<"$binary.commit")"
     fi
 }
 
@@ -64,12 +59,16 @@ first_changed_source() {
 # merge_passes TABLE...: adds their rows to the table, which keeps the latest of each existing check
 # and form.
 merge_passes() (
-    local rows
+    local rows table
     exec 9>> "$passes"
     flock 9
 
+    for table in "$@" "$passes"; do
+        is_table "$table" || { say "$table is not a table like $passes; nothing was merged"; exit 2; }
+    done
+
     rows=$(
-        tail --quiet --lines=+2 "$@" "$passes" |
+        awk 'FNR > 1' "$@" "$passes" |
             LC_ALL=C sort --stable --field-separator=$'\t' --key=1,2 --key=4,4r |
             awk -F '\t' -v checks=" $(all_checks | xargs) " 'index(checks, " " $1 " ") && !seen[$1, $2]++'
     )
@@ -77,6 +76,10 @@ merge_passes() (
 )
 
 print_header() { printf 'check\tform\tcommit\tdate\tminutes\n'; }
+
+is_table() {
+    cmp --silent <(head -n 1 "$1") <(print_header) && awk -F '\t' 'NF != 5 { exit 1 }' "$1"
+}
 
 # latest_pass NAME [FORM]: prints its row, if there is one.
 latest_pass() {
@@ -119,7 +122,9 @@ run_check() {
     echo full > "$state/form"
     restart_clock
     commit=$(git rev-parse --short=12 HEAD)
-    if differs_from "$commit"; then refuse_to_record "there are uncommitted changes"; fi
+    if differs_from "$commit"; then
+        refuse_to_record "there are uncommitted changes: $(git status --short | head -n 3 | tr '\n' ' ')"
+    fi
 
     # A subshell, so that the check stops at its first failing command: `check || ...` would
     # disable errexit.
@@ -181,7 +186,13 @@ main() {
     case ${1:-} in
         --list) all_checks ;;
         --stale) list_stale ;;
-        --merge) merge_passes "${@:2}" ;;
+        --merge)
+            (($# > 1)) || usage
+            # The paths are relative to the caller's directory.
+            local tables
+            mapfile -t tables < <(cd "$OLDPWD" && realpath --canonicalize-missing "${@:2}")
+            merge_passes "${tables[@]}"
+            ;;
         --short)
             wants_short=true
             run_checks "${@:2}"
