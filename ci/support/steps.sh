@@ -30,6 +30,9 @@ touch "$SKIPPED_TESTS"
 # There are no doctests, and rustdoc would need minutes to find that out.
 packages=(--locked --workspace --exclude ci --exclude sim --tests --features seaworthy/profiling)
 
+# The checks look for the binaries in `target`, where they could find old ones.
+unset CARGO_TARGET_DIR CARGO_BUILD_TARGET_DIR
+
 # The simulator's profile: `dev` builds quickly, and `sim` runs quickly.
 export STORM_PROFILE=${STORM_PROFILE:-dev}
 

@@ -138,6 +138,9 @@ def wait_for(condition, seconds=30, what="the condition"):
 def report(checks):
     """Runs checks and prints one line for each: result, tab, first line of its description."""
     wanted = sys.argv[1:]
+    known = [check.__name__ for check in checks]
+    if wanted and not set(wanted) & set(known):
+        sys.exit(f"no check matches {wanted}; the checks are {known}")
     failed = False
     for check in checks:
         if wanted and check.__name__ not in wanted:

@@ -51,6 +51,12 @@ pub struct HandbookArgs {
 /// Updates or checks the handbook; false if a page is out of date. `sources_hash` identifies the
 /// sources of this binary.
 pub fn handbook(args: &HandbookArgs, sources_hash: &str) -> Result<bool> {
+    ensure!(
+        args.out != Path::new(files::DIR) || args.out.is_dir(),
+        "there is no {} here: run this in the root of the repository, or give --out",
+        files::DIR
+    );
+
     let scenarios = scenarios::with_handbook_page();
     if args.check {
         let check = files::check(&args.out, &scenarios)?;
