@@ -48,6 +48,10 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
             pair.wait_until_synced(standby).await?;
             pair.recorder
                 .sometimes("a standby followed a lower feature level");
+            // The old primary could not follow afterwards.
+            let line = format!("site failover --to {}", super::NAMES[standby]);
+            let refused = pair.command(&line).await.into_refusal("could not follow");
+            refused.map_err(|why| failure!(SiteFailover, "site_failover_wrong: {why}"))?;
             crate::cluster::levels::upgrade(&pair.sites[primary]).await;
             return Ok(None);
         }

@@ -269,6 +269,9 @@ kinds! {
     /// `backup archive` has stopped, or cannot keep up with the topics.
     ArchiveLags "archive_lags": Warning Topics "ArchiveLags",
         ["topic archive is lagging"; 2], "on its machine: journalctl -u seaworthy-archive";
+    /// This site cannot read the other one, or the standby cannot copy the primary.
+    SiteProblem "site_problem": Warning Managers "StandbyBehind",
+        ["site has a replication problem"; 2], "on both sites: seaworthy site status";
     /// The promotion, demotion or removal of the machine has taken more than ten minutes.
     RoleChangeStuck "role_change_stuck": Warning Managers "Degraded",
         ["role change is stuck", "role changes are stuck"],

@@ -58,6 +58,15 @@ async fn poll(context: &Context, peer: &mut Peer<'_>) -> Result<(), Error> {
     if context.term.is_some() && site.is_some_and(|site| site.state.peer_version < state.version) {
         context.commit(SiteChange::Observe(state)).await?;
     }
+
+    // The standby reports this too, but its version may be too old to show it in its health.
+    let level = source.feature_level;
+    if level < context.handle.subscribe_status().borrow().feature_level {
+        return Err(conflict(format!(
+            "site {} has feature level {level}, and copies nothing until it is upgraded",
+            context.site.peer.name
+        )));
+    }
     Ok(())
 }
 

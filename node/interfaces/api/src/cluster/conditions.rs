@@ -343,6 +343,7 @@ fn of_all_but_task_counts(
     let mut found = of_topics(api);
     found.extend(of_role_changes(cluster, api.handle.log_time_ms()));
     found.extend(of_archive(cluster, api.handle.log_time_ms()));
+    found.extend(of_site(api, cluster));
     found.extend(crate::backups::schedule::conditions(
         cluster,
         api.clock.wall_ms(),
@@ -471,6 +472,13 @@ fn of_archive(cluster: &ClusterState, now_ms: u64) -> Option<HealthCondition> {
             format!("the topic archive is {lag_s} s behind: a restore would lose those records");
         Kind::ArchiveLags.of("", message)
     })
+}
+
+fn of_site(api: &Api, cluster: &ClusterState) -> Option<HealthCondition> {
+    let problem = cluster.site.as_ref()?.problem.as_ref()?;
+    // Version 0.2 cannot read a report with this kind.
+    let is_readable = api.handle.status().feature_level >= base::feature_level::V0_3;
+    is_readable.then(|| Kind::SiteProblem.of("", format!("replication between sites: {problem}")))
 }
 
 fn of_topics(api: &Api) -> Vec<HealthCondition> {

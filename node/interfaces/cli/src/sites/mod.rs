@@ -50,7 +50,11 @@ pub(crate) async fn run(
         Site::Follow(options) => follow::run(&options, global, context).await?,
         Site::Seed { name, place } => seed(name, &place, global, context).await?,
         Site::Failover(options) => {
-            failover(&options, &connect(&named(global, &options.to), context)?).await?
+            let standby = connect(&named(global, &options.to), context)?;
+            if !options.accept_loss {
+                check_planned_failover(&standby, global, context).await?;
+            }
+            failover(&options, &standby).await?
         }
         Site::Rejoin { export, .. } => rejoin(export, global, context).await?,
         Site::Remove { .. } => remove(&remote()?).await?,
@@ -262,6 +266,21 @@ fn loss(failover: &types::Failover) -> String {
         table::time(loss.since_ms),
         seconds(failover.time_ms.saturating_sub(loss.since_ms))
     )
+}
+
+async fn check_planned_failover(
+    standby: &Remote,
+    global: &Global,
+    context: &Context,
+) -> Result<(), Error> {
+    let site = sites::show(standby).await?;
+    // A failover needs no context for the primary.
+    match connect(&named(global, &site.peer.name), context) {
+        Ok(primary) if site.state.role == SiteRole::Standby => {
+            sites::check_planned_failover(standby, &site, &primary).await
+        }
+        _ => Ok(()),
+    }
 }
 
 async fn failover(options: &Failover, remote: &Remote) -> Result<CommandOutput, Error> {

@@ -9,7 +9,8 @@ pub mod seed;
 use api_types::Call;
 use api_types::access::ApiKeyRequest;
 use api_types::operations::{
-    CreateApiKey, ListApiKeys, ListTopics, PairSite, PromoteSite, RevokeApiKey, ShowSite,
+    CreateApiKey, ListApiKeys, ListTopics, PairSite, PromoteSite, ReadSiteState, RevokeApiKey,
+    ShowSite,
 };
 use api_types::params::API_KEY;
 use api_types::site::{
@@ -33,6 +34,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Time for elections and for the installation of a copy, after which `failover` stops waiting.
 const FAILOVER_MARGIN: Duration = Duration::from_secs(60);
+
+/// How long a planned failover waits for the feature level of the primary.
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
+
+const UPGRADE_HINT: &str = "first upgrade that site, and run `seaworthy cluster upgrade` there";
 
 /// What the operator wants of a pair. What is not given stays as it is.
 pub struct PairOptions {
@@ -148,6 +154,10 @@ pub async fn pair(
     let token = options.witness_token.as_ref();
     let witness_token = token.map(|token| format!("{token}.{pairing}"));
     let existing = existing_pair(primary, standby)?;
+    if existing.is_none() {
+        check_levels(primary, standby).await?;
+    }
+
     let known_lease_ms = existing.and_then(|site| site.lease_ms);
     let lease_ms = match options.has_lease {
         None => known_lease_ms,
@@ -209,6 +219,8 @@ pub async fn follow(source: &Member, follower: &Member, discard: bool) -> Result
         let message = format!("{name} is a site of this pair");
         return Err(Error::usage(message, "name a third cluster"));
     }
+    check_levels(source, follower).await?;
+
     let request = json!({
         "pair": site.state.pair,
         "name": name,
@@ -219,6 +231,29 @@ pub async fn follow(source: &Member, follower: &Member, discard: bool) -> Result
     });
     let request = serde_json::from_value(request).expect("the other fields are optional");
     follower.pair(source, request).await
+}
+
+/// Refuses a planned failover after which the old primary could not follow the new one.
+///
+/// A primary that does not respond passes: the failover itself then fails, and says what it would
+/// lose.
+pub async fn check_planned_failover(
+    standby: &Remote,
+    site: &SiteInfo,
+    primary: &Remote,
+) -> Result<(), Error> {
+    let level = feature_level(standby).await?;
+    let read = primary.clock.timeout(LEVEL_TIMEOUT, feature_level(primary));
+    match read.await {
+        Ok(Ok(lower)) if lower < level => Err(Error::local(
+            format!(
+                "site {} has feature level {lower}, so it could not follow site {}, which has level {level}",
+                site.peer.name, site.name
+            ),
+            format!("{UPGRADE_HINT}; or add --accept-loss to run without a standby until then"),
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Asks the standby to take over, and waits until it has done so or has given up.
@@ -286,6 +321,26 @@ pub fn topic_problems(site: &SiteInfo) -> Vec<String> {
     let problem = topics.problem.iter();
     let problem = problem.filter(|problem| Some(*problem) != site.problem.as_ref());
     incomplete.chain(problem.cloned()).collect()
+}
+
+/// Refuses a site that would copy nothing, because it cannot read what its source writes.
+async fn check_levels(source: &Member, follower: &Member) -> Result<(), Error> {
+    let needed = feature_level(&source.remote).await?;
+    let level = feature_level(&follower.remote).await?;
+    if level >= needed {
+        return Ok(());
+    }
+
+    let message = format!(
+        "site {} has feature level {level}, so it cannot follow site {}, which has level {needed}",
+        follower.address.name, source.address.name
+    );
+    Err(Error::local(message, UPGRADE_HINT))
+}
+
+async fn feature_level(site: &Remote) -> Result<u32, Error> {
+    let (source, _) = site.call(Call::<ReadSiteState>::new()).await?;
+    Ok(source.feature_level)
 }
 
 /// Refuses new patterns that the standby would refuse after the primary has accepted them. With
