@@ -199,6 +199,7 @@ fn a_backup_of_level_1_is_refused_and_not_changed() {
     fs::remove_dir_all(release.home.path().join("manager")).unwrap();
 
     let before = release.contents("backups");
+    release.expect_refusal("backup verify --storage backups");
     release.expect_refusal(RESTORE);
     assert!(release.contents("backups") == before);
 }

@@ -46,6 +46,12 @@ pub fn extract_snapshot(path: &Path) -> Result<Manifest, Error> {
     Ok(manifest)
 }
 
+/// The feature level of the state in an extracted snapshot.
+pub fn feature_level(path: &Path) -> Result<u32, Error> {
+    let meta = snapshot::read_meta(path).map_err(|error| damaged(path, error.to_string()))?;
+    Ok(meta.feature_level.max(1))
+}
+
 fn read_manifest(file: &mut File, path: &Path) -> Result<Manifest, Error> {
     let total = file.metadata().map_err(io("read", path))?.len();
     let length = total.min((MANIFEST_BYTES_MAX + FOOTER_BYTES) as u64);

@@ -61,6 +61,8 @@ pub struct VerifiedLog {
     pub last: Index,
     /// Time of the state at that entry, milliseconds since the Unix epoch.
     pub last_ms: u64,
+    /// The highest feature level that an entry up to it raises the cluster to, or zero.
+    pub raised_level: u32,
     pub gaps: Vec<Gap>,
     /// One error for each corrupt part.
     pub damaged: Vec<Error>,
@@ -90,11 +92,12 @@ pub async fn verify_log(storage: &Storage, backup: &Manifest) -> Result<Verified
     let mut log = VerifiedLog {
         last: backup.index,
         last_ms: backup.time_ms,
+        raised_level: 0,
         gaps: Vec::new(),
         damaged: Vec::new(),
     };
-    // The time of the last command in each intact part.
-    let mut times = BTreeMap::new();
+    // Of each intact part: the time of its last command, and the level that it raises.
+    let mut intact = BTreeMap::new();
     let mut end = backup.index;
     let mut downloads = fetch_parts(storage, parts.clone());
     while let Some((part, fetched)) = downloads.next().await {
@@ -108,8 +111,11 @@ pub async fn verify_log(storage: &Storage, backup: &Manifest) -> Result<Verified
         }
         end = end.max(part.last);
         match fetched {
-            Ok(entries) => {
-                times.insert(part.object.name, last_time_ms(&entries));
+            Ok(encoded) => {
+                let entries = decode_entries(&encoded).unwrap_or_default();
+                let time_ms = entries.iter().map(time_of).max().unwrap_or(0);
+                let level = entries.iter().filter_map(raised_level).max().unwrap_or(0);
+                intact.insert(part.object.name, (time_ms, level));
             }
             Err(error @ Error::Corrupt { .. }) => log.damaged.push(error),
             Err(error) => return Err(error),
@@ -117,10 +123,11 @@ pub async fn verify_log(storage: &Storage, backup: &Manifest) -> Result<Verified
     }
     // The parts that a restore reads.
     for part in after(&parts, backup.cluster, backup.index) {
-        let Some(time_ms) = times.get(&part.object.name) else {
+        let Some((time_ms, level)) = intact.get(&part.object.name) else {
             break;
         };
         (log.last, log.last_ms) = (part.last, log.last_ms.max(*time_ms));
+        log.raised_level = log.raised_level.max(*level);
     }
     Ok(log)
 }
@@ -155,11 +162,22 @@ fn last_time_ms(encoded: &[u8]) -> u64 {
     entries.iter().map(time_of).max().unwrap_or(0)
 }
 
-/// The field of `state::command::Command` that backups read.
+/// The fields of `state::command::Command` that backups read.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Command {
     #[prost(uint64, tag = "1")]
     time_ms: u64,
+    #[prost(message, optional, tag = "23")]
+    raise_level: Option<RaiseLevel>,
+}
+
+/// The same for `state::command::RaiseLevel`.
+#[derive(Clone, PartialEq, prost::Message)]
+struct RaiseLevel {
+    #[prost(uint32, tag = "1")]
+    level: u32,
+    #[prost(bool, tag = "3")]
+    dry_run: bool,
 }
 
 /// When a leader proposed the command of an entry; zero for all other entries.
@@ -168,6 +186,14 @@ pub fn time_of(entry: &Entry) -> u64 {
         return 0;
     }
     Command::decode(entry.data.clone()).map_or(0, |command| command.time_ms)
+}
+
+fn raised_level(entry: &Entry) -> Option<u32> {
+    if entry.get_entry_type() != EntryType::EntryNormal {
+        return None;
+    }
+    let raise = Command::decode(entry.data.clone()).ok()?.raise_level?;
+    (!raise.dry_run).then_some(raise.level)
 }
 
 /// The parts of all logs in the storage, by cluster and first entry.

@@ -7,6 +7,7 @@ use backup::Manifest;
 use backup::archive::{ListedBackup, fetch_snapshot, list, manifests_of, newest_of_each_cluster};
 use backup::fetched::{FetchedBackup, Until};
 use backup::log::{LogPart, VerifiedLog, after, fetch_parts, list_log, verify_log};
+use base::feature_level::{self, MAX, MIN};
 use client::remote::Error;
 use futures::StreamExt;
 use rt::IoThread;
@@ -99,23 +100,36 @@ pub async fn verify(repository: &Repository, name: Option<String>) -> Result<Ver
     let object = find(storage, name, Until::default()).await?.object;
     let dir = repository.temp_dir()?;
     let path = dir.path().join("snapshot");
-    match fetch_snapshot(storage, &repository.io_thread(), &object, &path).await {
-        Ok(manifest) => Ok(Verified::Readable {
-            damaged: [
-                topics::verify(storage, &manifest).await?,
-                super::volumes::verify(storage, &manifest).await,
-            ]
-            .concat(),
-            log: verify_log(storage, &manifest).await.map_err(local)?,
-            manifest: Box::new(manifest),
-            bytes: object.bytes,
-        }),
+    let (io_thread, name) = (repository.io_thread(), object.name.clone());
+    let manifest = match fetch_snapshot(storage, &io_thread, &object, &path).await {
+        Ok(manifest) => manifest,
         Err(error @ (backup::Error::Corrupt { .. } | backup::Error::OtherFormat(_))) => {
-            let name = object.name;
-            Ok(Verified::Unreadable { name, error })
+            return Ok(Verified::Unreadable { name, error });
         }
-        Err(error) => Err(local(error)),
+        Err(error) => return Err(local(error)),
+    };
+    let log = verify_log(storage, &manifest).await.map_err(local)?;
+
+    // A restore judges the level after it has applied the archived log.
+    let read = io_thread.run(move || backup::file::feature_level(&path));
+    let level = read.await.map_err(local)?.map_err(local)?;
+    let level = level.max(log.raised_level);
+    let what = format!("backup {name}");
+    if let Some(refusal) = feature_level::refusal(&what, level, MIN, MAX) {
+        let error = backup::Error::OtherFormat(refusal);
+        return Ok(Verified::Unreadable { name, error });
     }
+
+    Ok(Verified::Readable {
+        damaged: [
+            topics::verify(storage, &manifest).await?,
+            super::volumes::verify(storage, &manifest).await,
+        ]
+        .concat(),
+        log,
+        manifest: Box::new(manifest),
+        bytes: object.bytes,
+    })
 }
 
 /// The backup called `name`, or the newest one before `until`, which may be unusable.
