@@ -70,11 +70,8 @@ impl Clients {
                 ..ClientConfig::default()
             };
             // It fails only for lack of CA certificates, which it wants even for plain HTTP.
-            Client::try_from(config).map_err(|_| {
-                "cannot pull images, because this machine has no CA certificates: install \
-                 ca-certificates"
-                    .to_owned()
-            })
+            Client::try_from(config)
+                .map_err(|_| "install ca-certificates: image pulls need CA certificates".to_owned())
         };
         Ok(Clients {
             credentials,
