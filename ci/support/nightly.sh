@@ -1,5 +1,6 @@
 # The command line of `ci/nightly`, and its table of passes. The script that sources this file
 # defines a function `check-NAME` for each check, and calls `main` in the root of the repository.
+# `caller_dir` is the directory that paths on the command line are relative to.
 # shellcheck shell=bash
 
 passes=ci/passes.tsv
@@ -188,9 +189,8 @@ main() {
         --stale) list_stale ;;
         --merge)
             (($# > 1)) || usage
-            # The paths are relative to the caller's directory.
             local tables
-            mapfile -t tables < <(cd "$OLDPWD" && realpath --canonicalize-missing "${@:2}")
+            mapfile -t tables < <(cd "${caller_dir:-.}" && realpath --canonicalize-missing "${@:2}")
             merge_passes "${tables[@]}"
             ;;
         --short)

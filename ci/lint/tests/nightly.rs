@@ -32,8 +32,7 @@ chmod +x ci/nightly
 git init --quiet
 git add .
 git -c user.name=test -c user.email=test@example.com commit --quiet --message=first
-printf '#!/bin/sh\necho seaworthy ${VERSION:-1.2.3}\n' > target/binary
-chmod +x target/binary
+touch target/binary
 "#;
 
 struct Repository {
@@ -129,15 +128,20 @@ fn a_pass_with_uncommitted_changes_is_not_recorded() {
 }
 
 #[test]
-fn a_binary_of_another_version_or_an_older_one_is_not_recorded() {
-    let repository = Repository::new("old");
+fn a_copy_of_a_binary_is_recorded_only_with_the_commit_of_this_checkout() {
+    let repository = Repository::new("copy");
     let check = "BINARY=target/binary ci/nightly binary";
-    repository.assert_refused(&format!("VERSION=1.2.2 {check}"), "not 1.2.3");
+    let name_commit = "git rev-parse HEAD > target/binary.commit";
+    repository.assert_refused(check, "no file .d or .commit");
 
-    repository.run("touch --date=2020-01-01 target/binary");
-    repository.assert_refused(check, "older than the last commit");
+    repository.run(name_commit);
+    repository.run(
+        "echo edited >> Cargo.toml
+        git -c user.name=test -c user.email=test@example.com commit --quiet -am second",
+    );
+    repository.assert_refused(check, "was built from commit");
 
-    repository.run(&format!("touch target/binary && {check}"));
+    repository.run(&format!("{name_commit} && {check}"));
     assert_eq!(repository.passes(), ["binary full"]);
 }
 
@@ -176,6 +180,21 @@ fn a_merge_keeps_the_latest_passes_of_existing_checks() {
 
     let rows = repository.run("cut --fields=1,3 ci/passes.tsv");
     assert_eq!(rows, "check\tcommit\nedits\tours\nfails\ttheirs\n");
+}
+
+#[test]
+fn a_file_that_is_no_table_is_not_merged() {
+    let repository = Repository::new("no table");
+    repository.write(
+        "target/headless.tsv",
+        "edits\tfull\ta\t2020-01-01T00:00Z\t1\n",
+    );
+    repository.write("target/cut.tsv", &format!("{HEADER}edits\tfull\n"));
+
+    for file in ["headless", "cut", "missing"] {
+        let merge = format!("! ci/nightly --merge target/{file}.tsv");
+        repository.assert_refused(&merge, "nothing was merged");
+    }
 }
 
 #[test]
