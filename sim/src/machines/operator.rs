@@ -14,6 +14,8 @@ use madsim::time::{sleep, timeout};
 use rand::Rng;
 use scenarios::{Crash, Failure, MachineOperation, failure};
 use scheduler::model::Status;
+use scheduler::replicas::{Redundancy, ReplicaSet};
+use service::status::Availability;
 use simdisk::CrashMode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,6 +33,8 @@ pub(super) struct Operator {
     rng: Salted,
     /// The number in the name of the newest machine.
     last_number: u32,
+    /// Whether a machine was removed or destroyed, and with it perhaps replicas of volumes.
+    has_lost_machine: bool,
     /// Whether the other workloads have stopped.
     done: Arc<AtomicBool>,
 }
@@ -47,6 +51,7 @@ impl Operator {
             },
             rng: cluster.world.stream("machines"),
             last_number: cluster.plan.workers,
+            has_lost_machine: false,
             done: Arc::clone(done),
         }
     }
@@ -314,7 +319,44 @@ impl Operator {
         Ok(())
     }
 
+    /// A volume survives the loss of one replica at a time. So after one machine has gone, the next
+    /// is destroyed only when the cluster has rebuilt them.
+    async fn wait_for_replicas(&self) -> Result<(), Failure> {
+        if !self.has_lost_machine {
+            return Ok(());
+        }
+
+        within(STEP_MAX, async || {
+            let state = newest(&self.cluster);
+            let view = &state.fleet.view;
+            let mut sets = view
+                .volumes
+                .values()
+                .filter_map(|volume| view.replica_set(volume));
+            let is_at_risk = |set: &&ReplicaSet| {
+                !matches!(
+                    view.redundancy(set),
+                    Redundancy::Healthy | Redundancy::Creating
+                )
+            };
+            let Some(set) = sets.find(is_at_risk) else {
+                return Ok(());
+            };
+
+            // The operator of the stacks may have drained the machine that could take the replica.
+            for worker in view.workers.values() {
+                if worker.availability == Availability::Drain {
+                    self.command(&format!("node activate {}", worker.name))
+                        .await;
+                }
+            }
+            Err(failure!(Copies, "replicas_not_restored: {set:?}"))
+        })
+        .await
+    }
+
     async fn replace(&mut self, name: &str, joins_first: bool) -> Result<(), Failure> {
+        self.wait_for_replicas().await?;
         self.forget(name);
         self.destroy(name).await;
         sleep(self.time_up_to(3_000)).await;
@@ -334,6 +376,7 @@ impl Operator {
     }
 
     async fn lose_disk(&mut self, name: &str) -> Result<(), Failure> {
+        self.wait_for_replicas().await?;
         // Any other machine must be removed before its name can have another address.
         let is_manager = self.is_manager(name);
         self.revoke_key(name);
@@ -356,6 +399,7 @@ impl Operator {
 
     async fn destroy(&mut self, name: &str) {
         self.model.has_lost_disks = true;
+        self.has_lost_machine = true;
         let volumes = &self.cluster.process_log.volumes;
         volumes.model().lost_hosts.insert(name.to_owned());
         self.power_off(name).await;
@@ -367,6 +411,7 @@ impl Operator {
             self.model.manager_count = MANAGERS;
         }
         self.model.machines.remove(name);
+        self.has_lost_machine = true;
         self.revoke_key(name);
     }
 
