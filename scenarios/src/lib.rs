@@ -18,6 +18,7 @@ mod step;
 mod streams;
 mod sweep;
 mod traffic;
+mod variant;
 mod volumes;
 
 pub use auth::Auth;
@@ -33,6 +34,7 @@ pub use step::{
 pub use streams::{Replica, Streams, Topic};
 pub use sweep::{Cost, Costs, Sweep};
 pub use traffic::{Caller, Ingress, RequestFault};
+pub use variant::Variant;
 pub use volumes::{VolumeFault, VolumesAlone};
 
 use defaults::{client_timeout, half, is_nothing, is_yes, one, yes, zero};
@@ -156,6 +158,9 @@ pub struct Scenario {
     /// Steps, in order of time.
     #[serde(default)]
     pub step: Vec<Step>,
+    /// Settings and steps that only some seeds have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub variant: Vec<Variant>,
     /// Expected results with their bounds. Lost writes, two leaders in a term and similar errors
     /// fail every run and need no entry.
     #[serde(default)]
@@ -463,6 +468,7 @@ impl Scenario {
             return Err(Error::unknown_name(text, "profile", word, &PROFILES));
         }
         scenario.check()?;
+        scenario.check_variants()?;
         Ok(scenario)
     }
 

@@ -160,8 +160,8 @@ pub fn check_expectations(
                 measure if service_measures::MEASURES.contains(&measure) => {
                     evidence.compute(measure, of, span)
                 }
-                // A run that heals only a majority has none.
-                "recovered_ms" => None,
+                // The ending takes at most one of them.
+                "recovered_ms" | "recovered_with_volumes_ms" => None,
                 // The observer of streams has taken those that this run has.
                 measure if STREAM_MEASURES.contains(&measure) => None,
                 // Runs with workers have taken them.
@@ -198,7 +198,8 @@ pub fn all_measures() -> Vec<&'static str> {
 }
 
 /// Measures of the leadership checker and of the ending.
-pub const LEADER_MEASURES: [&str; 2] = ["leaderless_ms", "recovered_ms"];
+pub const LEADER_MEASURES: [&str; 3] =
+    ["leaderless_ms", "recovered_ms", "recovered_with_volumes_ms"];
 
 /// Measures of operators' commands.
 pub const COMMAND_MEASURES: [&str; 1] = ["command_ms"];

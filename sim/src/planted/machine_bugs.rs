@@ -67,7 +67,7 @@ pub(super) static MACHINE_BUGS: &[Bug] = &[
         description: "any failed connection counts as a response of the machine",
         injected_how: "network: connections to silent workers are reported as refused",
         injection: Injection::Probes(ProbeBug::SilenceIsRefusal),
-        scenarios: &["short-failover", "machine-lost"],
+        scenarios: &["failover", "machine-lost"],
         checkers: &[Checker::FailoverInTime],
         crash_mode: None,
     },

@@ -109,7 +109,7 @@ pub struct Bug {
     /// How it is injected without changing the node.
     pub injected_how: &'static str,
     injection: Injection,
-    /// The scenarios of the sweep in which it can act and be noticed.
+    /// The scenarios of the sweep, or their variants, in which it can act and be noticed.
     pub scenarios: &'static [&'static str],
     /// Checkers that should find it.
     pub checkers: &'static [Checker],

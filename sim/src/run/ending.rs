@@ -106,9 +106,15 @@ impl Ending<'_> {
         }
         eventually(async || {
             settle(workloads).await?;
-            if !cluster.plan.heals_majority {
+            // A broken minority and operations on machines outlast the faults.
+            if !cluster.plan.heals_majority && !cluster.plan.changes_machines() {
                 let took_ms = (cluster.recorder.now() - self.calm).as_secs_f64() * 1e3;
-                report.measures.insert("recovered_ms".to_owned(), took_ms);
+                let name = if cluster.plan.generated.replicated_volumes {
+                    "recovered_with_volumes_ms"
+                } else {
+                    "recovered_ms"
+                };
+                report.measures.insert(name.to_owned(), took_ms);
             }
             for workload in &mut *workloads {
                 workload.snapshot().await?;

@@ -6,6 +6,7 @@
 
 pub mod branch;
 pub(crate) mod ending;
+pub mod features;
 mod managers;
 pub mod plan;
 pub mod report;

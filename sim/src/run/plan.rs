@@ -8,7 +8,7 @@ use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 use rt::Rngs;
-use scenarios::{Action, MachineOperation, Scenario, Span};
+use scenarios::{Action, MachineOperation, Scenario, Span, Variant};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -56,6 +56,9 @@ const WORKERS_MAX: u32 = 50;
 pub struct Plan {
     pub scenario: Scenario,
     pub seed: u64,
+    /// The names of the variants that the seed has drawn. `scenario` already has their settings.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub variants: Vec<String>,
     /// Number of managers at the start; all are voters.
     pub nodes: u32,
     /// Number of workers.
@@ -273,6 +276,10 @@ impl Plan {
     }
 
     pub fn draw(scenario: &Scenario, seed: u64, rng: &mut ChaCha8Rng) -> Plan {
+        let variants = draw_variants(scenario, seed);
+        let scenario = &scenario
+            .with_variants(&variants)
+            .expect("the variants were checked when the file was read");
         let is_for_page =
             scenario.handbook && !scenario.symptoms.is_empty() && seed <= PAGE_SEED_MAX;
         let drawn = random::draw(scenario, rng)
@@ -340,8 +347,6 @@ impl Plan {
             (generated.keys, generated.streams, generated.api) = (None, None, None);
             (generated.backups, generated.standby) = (false, false);
         }
-        // Generated requests change webhooks, and a standby takes the cluster's place.
-        generated.webhooks &= generated.api.is_none() && !generated.standby;
         let mut machine_operations = Vec::new();
         if let Some(table) = &scenario.workload.machines
             && machines
@@ -363,6 +368,8 @@ impl Plan {
                     && !matches!(planned.step.action, Action::ClockJump { .. })
             });
         }
+        // Generated requests change webhooks, and a standby takes the cluster's place.
+        generated.webhooks &= generated.api.is_none() && !generated.standby;
         if let Some(scale) = generated.keys {
             // The checker must read a burst of changes before it is compacted.
             knobs.history_revisions = knobs.history_revisions.max([0, 60, 250][scale as usize]);
@@ -432,11 +439,26 @@ impl Plan {
             machine_operations,
             scenario: scenario.clone(),
             seed,
+            variants: variants
+                .iter()
+                .map(|variant| variant.name.clone())
+                .collect(),
             branches: Vec::new(),
             trial: None,
             planted_bug: None,
         }
     }
+}
+
+/// The variants of `scenario` that `seed` has. Each has its own random stream, so a new variant
+/// leaves the seeds without it unchanged.
+pub fn draw_variants(scenario: &Scenario, seed: u64) -> Vec<&Variant> {
+    let rngs = Rngs::from_seed(root_seed(seed));
+    let is_drawn = |variant: &&Variant| {
+        let stream = format!("plan.variant {} {}", variant.name, scenario.name);
+        rngs.stream(&stream).random_bool(variant.share)
+    };
+    scenario.variant.iter().filter(is_drawn).collect()
 }
 
 /// The scenario with default knobs, on whole machines if it can run there, and with the default

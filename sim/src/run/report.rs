@@ -22,6 +22,9 @@ pub struct Report {
     /// Whether `init` and `join` have created the cluster.
     pub machines: bool,
     pub profile: String,
+    /// See [`Plan::features`](crate::run::plan::Plan::features).
+    #[serde(default)]
+    pub features: Vec<String>,
     /// Failures; empty if the run passed.
     pub failures: Vec<Failure>,
     /// Measures, by the key of their expectation.
@@ -98,6 +101,7 @@ impl Report {
             nodes: plan.nodes,
             machines: plan.machines,
             profile: format!("{:?}", plan.profile).to_lowercase(),
+            features: plan.features().into_iter().map(str::to_owned).collect(),
             ..Report::default()
         }
     }

@@ -45,7 +45,8 @@ pub(crate) fn read(path: &Path) -> Result<Scenario> {
 /// Parses a scenario, and checks the names that the crate `scenarios` does not know.
 pub fn parse(text: &str) -> Result<Scenario, Error> {
     let scenario = Scenario::parse(text)?;
-    let workload = &scenario.workload;
+    let with_variants = scenario.with_variants(&Vec::from_iter(&scenario.variant))?;
+    let workload = &with_variants.workload;
     let unknown = |what, word: &str, known: &[&str]| {
         if known.contains(&word) {
             Ok(())
@@ -57,7 +58,7 @@ pub fn parse(text: &str) -> Result<Scenario, Error> {
     for word in workload.mix.keys().chain(&workload.always) {
         unknown("operation", word, &kinds)?;
     }
-    for word in scenario.cluster.knobs.keys() {
+    for word in with_variants.cluster.knobs.keys() {
         unknown("knob", word, Knobs::NAMES)?;
     }
     let measures = sim::oracle::checks::all_measures();

@@ -12,7 +12,11 @@ fn each_bug_has_a_unique_name_scenarios_and_checkers() {
     let sweep = scenarios::all();
     for bug in all() {
         assert!(find(bug.name).is_some_and(|found| std::ptr::eq(found, bug)));
-        let is_in_sweep = |name: &&str| sweep.iter().any(|scenario| scenario.name == *name);
+        let is_in_sweep = |name: &&str| {
+            let mut variants = sweep.iter().flat_map(|scenario| &scenario.variant);
+            sweep.iter().any(|scenario| scenario.name == *name)
+                || variants.any(|variant| variant.name == *name)
+        };
         assert!(!bug.scenarios.is_empty(), "{}", bug.name);
         assert!(bug.scenarios.iter().all(is_in_sweep), "{}", bug.name);
         assert!(!bug.checkers.is_empty(), "{}", bug.name);

@@ -1,8 +1,10 @@
 //! Which runs a sweep has, and the checks of its summary.
 
 use scenarios::{Cost, Costs, Scenario};
+use sim::run::plan::Plan;
 use sim::run::report::Report;
 use sim_tools::sweep::mix::{Mix, ROUND, Run, Shard};
+use sim_tools::sweep::pairs::Pairs;
 use sim_tools::sweep::summary::Summary;
 use std::collections::BTreeSet;
 
@@ -202,4 +204,41 @@ fn operation_that_is_neither_exercised_nor_excused_fails_a_large_sweep() {
         problems(5_000),
         ["neither exercised nor excused: Http PutKey"]
     );
+}
+
+#[test]
+fn pair_that_is_neither_run_nor_excused_fails_a_sweep_and_so_does_a_needless_excuse() {
+    let mut pairs = Pairs::default();
+    let required = Vec::from_iter(pairs.required().map(|(pair, _)| pair));
+    for pair in required.iter().filter(|pair| **pair != ["keys", "backups"]) {
+        pairs.add(pair);
+    }
+    assert_eq!(
+        pairs.problems(),
+        ["neither run nor excused: keys with backups"]
+    );
+
+    pairs.add(&["keys", "backups", "builtin"]);
+    assert!(pairs.problems()[0].contains("has run: remove its excuse"));
+}
+
+/// Otherwise a new first seed would often miss a pair.
+#[test]
+fn main_scenario_draws_each_pair_of_features_several_times_in_a_round() {
+    const ROUNDS: u64 = 2;
+    let scenario = scenarios::find("machines").unwrap();
+    let (mut pairs, mut with_volumes) = (Pairs::default(), 0);
+    let runs = ROUNDS * ROUND * u64::from(scenario.sweep.percent_min) / 100;
+    for seed in FIRST_SEED..FIRST_SEED + runs {
+        let features = Plan::of(&scenario, seed, None).features();
+        with_volumes += u64::from(features.contains(&"replicated-volumes"));
+        pairs.add(&features);
+    }
+
+    assert_eq!(pairs.problems(), [] as [&str; 0]);
+    assert!(
+        pairs.required().all(|(_, runs)| runs >= 4 * ROUNDS),
+        "{pairs}"
+    );
+    assert!(4 * with_volumes >= runs, "{pairs}");
 }

@@ -9,6 +9,7 @@ use crate::sweep::mix::{Mix, ROUND, Run};
 use scenarios::{Checker, Failure};
 use serde::Serialize;
 use sim::planted::{Bug, PlantedBug};
+use sim::run::plan::draw_variants;
 use sim::run::report::Report;
 use std::cell::RefCell;
 
@@ -109,7 +110,12 @@ pub fn search(
 impl<'a> Search<'a> {
     fn new(bug: &'static Bug, scope: &'a Scope) -> Self {
         let can_act = move |(_, run): &(u64, Run<'_>)| {
-            scope.is_whole_mix || bug.scenarios.contains(&run.scenario.name.as_str())
+            let variants = draw_variants(run.scenario, run.seed);
+            let mut names = variants
+                .iter()
+                .map(|variant| &variant.name)
+                .chain([&run.scenario.name]);
+            scope.is_whole_mix || names.any(|name| bug.scenarios.contains(&name.as_str()))
         };
         let sweep = (1..).zip(scope.mix.runs(scope.first_seed));
         let mut runs = Box::new(sweep.filter(can_act).take(scope.runs_max));

@@ -3,7 +3,9 @@
 //! Each commit gives other runs, so these checks must not fail by bad luck: a probe or a quantile
 //! fails a sweep only if chance explains the result in fewer than one of a million sweeps.
 
+use super::mix::ROUND;
 use super::operations::Operations;
+use super::pairs::Pairs;
 use scenarios::{Cost, Costs, Scenario};
 use sim::run::report::Report;
 use std::collections::BTreeMap;
@@ -29,6 +31,7 @@ pub struct Summary {
     /// The runs on machines from `init` and `join`.
     machines: Totals,
     operations: Operations,
+    pairs: Pairs,
 }
 
 /// The runs of one scenario.
@@ -62,6 +65,7 @@ impl Summary {
             failed: Vec::new(),
             machines: Totals::default(),
             operations: Operations::default(),
+            pairs: Pairs::default(),
         }
     }
 
@@ -75,6 +79,7 @@ impl Summary {
             self.machines = self.machines.plus(Totals::of(report));
         }
         self.operations.add(report);
+        self.pairs.add(&report.features);
         self.failed.extend(report.describe_failure());
         true
     }
@@ -129,13 +134,18 @@ impl Summary {
         problems
     }
 
-    /// Operations that no run has exercised, and wrong excuses. For sweeps that were divided by
-    /// cost. The rarest operation is in one run of 300, so a large sweep cannot miss it by chance.
+    /// Operations and pairs of features that no run has had, and wrong excuses. For sweeps that
+    /// were divided by cost. The rarest operation is in one run of 300, so a large sweep cannot
+    /// miss it by chance. Pairs are rarer, and need a whole round.
     pub fn coverage_problems(&self) -> Vec<String> {
-        if self.runs() < MIX_RUNS_MIN {
-            return Vec::new();
+        let mut problems = Vec::new();
+        if self.runs() >= MIX_RUNS_MIN {
+            problems.extend(self.operations.problems());
         }
-        self.operations.problems()
+        if self.runs() >= ROUND {
+            problems.extend(self.pairs.problems());
+        }
+        problems
     }
 
     /// The mean cost of each scenario that has run.
@@ -182,6 +192,9 @@ impl fmt::Display for Summary {
             100 * self.machines.cpu_us / all.cpu_us.max(1)
         )?;
         write!(out, "{}", self.operations)?;
+        if self.machines.runs > 0 {
+            write!(out, "\n{}", self.pairs)?;
+        }
         writeln!(
             out,
             "\n{} runs: {} faults, {:.1} virtual hours, {} checked operations, records and calls, \
