@@ -2,7 +2,7 @@
 //! change their title, daemons with their own sessions; and hosts where a worker cannot create
 //! cgroups.
 
-use crate::common::{Server, ask, free_ports, logged, three, until, whole};
+use crate::common::{Server, ask, free_ports, kill_tasks, logged, three, until, whole};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -177,6 +177,7 @@ impl Drop for Worker {
         }
         drop(self.child.kill());
         drop(self.child.wait());
+        kill_tasks(&self.home);
         if std::thread::panicking() {
             let log = std::fs::read_to_string(self.home.join("log")).unwrap_or_default();
             eprintln!("--- log of the worker:\n{log}");
@@ -428,8 +429,5 @@ fn worker_without_free_descriptors_keeps_its_tasks() {
     worker.end("KILL");
     worker.start_again();
     let again = until(WAIT_TIMEOUT, "the same tasks", || worker.tasks(TASKS));
-    for process in &again {
-        kill(process.split('.').next().unwrap(), "KILL");
-    }
     assert_eq!(first, again);
 }

@@ -1,7 +1,7 @@
 //! Workers as real processes: they join a real cluster and run real tasks, which survive when the
 //! worker is killed.
 
-use crate::common::{PROGRAM, Server, ask, free_ports, logged, three, until, whole};
+use crate::common::{PROGRAM, Server, ask, free_ports, kill_tasks, logged, three, until, whole};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -77,11 +77,9 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        for process in self.running(2).unwrap_or_default() {
-            signal(&process, "KILL");
-        }
         drop(self.child.kill());
         drop(self.child.wait());
+        kill_tasks(&self.home);
         if thread::panicking() {
             let log = std::fs::read_to_string(self.home.join("log")).unwrap_or_default();
             eprintln!("--- log of the worker:\n{log}");
@@ -218,10 +216,9 @@ fn database_survives_its_managers_and_its_worker() {
     assert!(again == first && is_alive(&first[0]));
 
     signal(&first[0], "KILL");
-    let next = until(WAIT_TIMEOUT, "a restart without managers", || {
+    until(WAIT_TIMEOUT, "a restart without managers", || {
         worker.running(1).filter(|now| *now != first)
     });
-    signal(&next[0], "KILL");
 }
 
 #[test]

@@ -57,6 +57,21 @@ pub(crate) fn logged(program: impl AsRef<OsStr>, home: &Path) -> Command {
     command
 }
 
+/// Kills the processes of all tasks whose worker has its data below `home`. That worker must have
+/// ended, or it would start them again.
+pub(crate) fn kill_tasks(home: &Path) {
+    let marker = format!("SEAWORTHY_MARK={}/", home.display());
+    for process in fs::read_dir("/proc").unwrap().flatten() {
+        let variables = fs::read(process.path().join("environ")).unwrap_or_default();
+        let mut variables = variables.split(|byte| *byte == 0);
+        if variables.any(|variable| variable.starts_with(marker.as_bytes())) {
+            let mut kill = Command::new("kill");
+            // It may have ended meanwhile.
+            drop(kill.arg("-KILL").arg(process.file_name()).output());
+        }
+    }
+}
+
 /// Starts a server with `node.toml` in `home`.
 pub(crate) fn serve(program: &Path, home: &Path) -> Child {
     let mut command = logged(program, home);

@@ -582,7 +582,11 @@ async fn files_written_by_a_container_cannot_block_its_worker() {
         config.contains("HOME=/srv/root"),
         "the home directory of the image: {config}"
     );
-    worker.executor.signal(&again.unwrap(), Signal::Kill);
+
+    let again = again.unwrap();
+    worker.executor.signal(&again, Signal::Kill);
+    let ended = worker.executor.wait(TaskId(1), 2, again);
+    timeout(WAIT_TIMEOUT, ended).await.expect("it ends");
 }
 
 #[tokio::test]
