@@ -22,10 +22,12 @@ fn third_party(arguments: &[&str]) -> BTreeSet<String> {
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "cargo tree: {stderr}");
 
-    // Our crates have their path in parentheses. `(*)` marks a repetition.
+    // Our crates have their path in parentheses. `raft-proto` counts: `raft` depends on it.
+    let is_ours = |line: &str| line.contains(" (/") && !line.starts_with("raft-proto ");
+    // `(*)` marks a repetition.
     let text = String::from_utf8_lossy(&output.stdout);
     text.lines()
-        .filter(|line| !line.is_empty() && !line.contains(" (/"))
+        .filter(|line| !line.is_empty() && !is_ours(line))
         .map(|line| line.trim_end_matches(" (*)").to_owned())
         .collect()
 }
