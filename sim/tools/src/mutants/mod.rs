@@ -92,6 +92,14 @@ pub(crate) fn mutants(args: &MutantsArgs) -> Result<bool> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../..")
         .canonicalize()?;
+    // Not `args.dir`: its default follows `TMPDIR`, which the sandbox changes.
+    if let Some(dir) = sandbox::inside() {
+        let table = test(args, &root, &dir)?;
+        std::fs::write(dir.join(TABLE), &table)?;
+        print!("{table}");
+        return Ok(true);
+    }
+
     std::fs::create_dir_all(&args.dir).context("creating --dir")?;
     let dir = args.dir.canonicalize()?;
     ensure!(
@@ -102,12 +110,6 @@ pub(crate) fn mutants(args: &MutantsArgs) -> Result<bool> {
         args.runs > 0 || !args.past_bugs,
         "--past-bugs needs simulated runs: set --runs to 1 or more"
     );
-    if sandbox::is_inside() {
-        let table = test(args, &root, &dir)?;
-        std::fs::write(dir.join(TABLE), &table)?;
-        print!("{table}");
-        return Ok(true);
-    }
     let is_done = sandbox::enter(&root, &dir)?;
     if is_done && args.write {
         let name = if args.past_bugs {

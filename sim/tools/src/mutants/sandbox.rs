@@ -1,10 +1,10 @@
 //! The sandbox for mutated code: a mount namespace and a process namespace.
 
 use anyhow::{Context, Result};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Set inside of the sandbox.
+/// Set inside of the sandbox, to its writable directory.
 const INSIDE: &str = "STORM_IN_SANDBOX";
 
 /// Makes everything read-only except `$2`, then runs the remaining arguments. `$1`, the repository,
@@ -20,9 +20,9 @@ mount -t tmpfs tmpfs "$TMPDIR"
 shift 2
 exec "$@""#;
 
-/// Whether this process is in the sandbox.
-pub(super) fn is_inside() -> bool {
-    std::env::var_os(INSIDE).is_some()
+/// The writable directory, if this process is in the sandbox.
+pub(super) fn inside() -> Option<PathBuf> {
+    std::env::var_os(INSIDE).map(PathBuf::from)
 }
 
 /// Runs this program again in the sandbox; returns whether it succeeded.
@@ -34,7 +34,7 @@ pub(super) fn enter(root: &Path, dir: &Path) -> Result<bool> {
     }
     unshare.args(["sh", "-c", SCRIPT, "sh"]).arg(root).arg(dir);
     unshare.arg(std::env::current_exe()?);
-    unshare.args(std::env::args_os().skip(1)).env(INSIDE, "1");
+    unshare.args(std::env::args_os().skip(1)).env(INSIDE, dir);
     let status = unshare
         .status()
         .context("mutated code needs the sandbox of `unshare` (util-linux)")?;
