@@ -92,6 +92,7 @@ const FILES: &[(&str, &str)] = files![
     "removed-while-elected",
     "removed-on-slow-disks",
     "snapshots-overlap",
+    "snapshot-with-stalled-log",
     "single-voter",
     "late-promotion",
     "deposed-leader",

@@ -99,6 +99,12 @@ pub enum Action {
         /// Duration, seconds.
         for_s: Span,
     },
+    /// Every operation on the files of the write-ahead log is delayed, while the store goes on.
+    LogStall {
+        who: Target,
+        /// Duration, seconds.
+        for_s: Span,
+    },
     /// Every operation on the files of the store is delayed, as if they were on another device.
     StoreStall {
         who: Target,

@@ -54,6 +54,17 @@ impl Faults {
         madsim::time::sleep(span).await;
     }
 
+    pub(super) async fn stall_log(&self, names: Vec<String>, span: Duration) {
+        let until = nanos(self.cluster.recorder.now() + span);
+        for name in &names {
+            self.mark_fault(name, FaultKind::Disk, span, "log stalls");
+            self.log(name, format!("its log STALLS for {} ms", span.as_millis()));
+            self.cluster.recorder.sometimes("a log stalled");
+            disk(name).stall_until(Stall::Files("/wal/"), until);
+        }
+        madsim::time::sleep(span).await;
+    }
+
     pub(super) async fn slow(&self, names: Vec<String>, factor: f64, span: Duration) {
         let until = nanos(self.cluster.recorder.now() + span);
         #[expect(

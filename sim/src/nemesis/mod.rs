@@ -114,6 +114,10 @@ impl Faults {
             Action::DiskStall { who, for_s } => {
                 self.stall(self.resolve_target(who), span(for_s, 0)).await
             }
+            Action::LogStall { who, for_s } => {
+                let names = self.resolve_target(who);
+                self.stall_log(names, span(for_s, 0)).await
+            }
             Action::StoreStall { who, for_s } => {
                 let names = self.resolve_target(who);
                 self.stall_store(names, span(for_s, 0)).await

@@ -228,6 +228,7 @@ fn length_of(action: &mut Action) -> Option<&mut Span> {
         | Action::CutOff { for_s, .. }
         | Action::Pause { for_s, .. }
         | Action::DiskStall { for_s, .. }
+        | Action::LogStall { for_s, .. }
         | Action::StoreStall { for_s, .. }
         | Action::DiskSlow { for_s, .. }
         | Action::DiskFull { for_s, .. }
