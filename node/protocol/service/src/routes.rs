@@ -18,7 +18,9 @@ const TEXT_BYTES_MAX: usize = 253;
 /// In place of a secret: the cluster orders the certificate.
 const ACME: &str = "acme";
 /// The port on which a CA checks that a host belongs to this cluster (RFC 8555, 8.3).
-pub const CHALLENGE_PORT: u16 = 80;
+pub const CHALLENGE_PORT: u16 = HTTP_PORT;
+pub const HTTP_PORT: u16 = 80;
+pub const HTTPS_PORT: u16 = 443;
 
 /// The secret in which the cluster keeps the certificate that it has ordered for `host`.
 pub fn acme_secret(host: &str) -> String {
@@ -69,8 +71,8 @@ impl Route {
     /// The port on which the workers answer.
     pub fn port(&self) -> u16 {
         match (self.port, &self.certificate) {
-            (0, None) => 80,
-            (0, Some(_)) => 443,
+            (0, None) => HTTP_PORT,
+            (0, Some(_)) => HTTPS_PORT,
             (port, _) => port,
         }
     }

@@ -1,4 +1,4 @@
-//! Port 80 of hosts whose certificates come by ACME: challenges, and redirects to HTTPS.
+//! Port 80 of hosts with a certificate: redirects to HTTPS, and the challenges of ACME.
 //!
 //! The answer to a challenge is its token and the thumbprint of the account (RFC 8555, 8.1). So a
 //! proxy knows nothing of orders, and answers also while it is cut off from the managers. That
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::request::Parts;
 use http::{Response, StatusCode};
-use service::routes::{CHALLENGE_PORT, Route};
+use service::routes::{CHALLENGE_PORT, HTTPS_PORT, Route};
 use std::time::Duration;
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
@@ -38,37 +38,51 @@ fn respond(table: &Table, port: u16, head: &Parts) -> Option<Response<Bytes>> {
         return None;
     }
     let authority = http_headers::authority(head)?;
-    let host = authority.host().trim_end_matches('.');
-    let is_own = |route: &&Route| route.is_acme() && route.host.eq_ignore_ascii_case(host);
-    let (thumbprint, route) = table.services.values().find_map(|service| {
-        Some((
-            service.acme_thumbprint.as_ref(),
-            service.routes.iter().find(is_own)?,
-        ))
-    })?;
-    let (host, path) = (&route.host, head.uri.path());
-    if let Some(token) = path
-        .strip_prefix(CHALLENGE_PATH)
-        .filter(|token| is_token(token))
-    {
-        let response = Response::builder().header(CONTENT_TYPE, "text/plain");
-        let Some(thumbprint) = thumbprint else {
-            let why = Bytes::from_static(b"this worker does not know the ACME account yet\n");
-            return response.status(TOO_EARLY).body(why).ok();
-        };
-        return response.body(format!("{token}.{thumbprint}").into()).ok();
-    }
-    let plain = table.route(port, host, &http_headers::route_path(path)?);
-    if plain.is_some_and(|(_, plain)| plain.host == *host) {
+    let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
+    let path = head.uri.path();
+    let token = path.strip_prefix(CHALLENGE_PATH);
+
+    let is_own = |route: &&Route| route.is_acme() && route.host == host;
+    let ordered = table.services.values().find_map(|service| {
+        let route = service.routes.iter().find(is_own)?;
+        Some((service.acme_thumbprint.as_deref(), route))
+    });
+    let secure = match (ordered, token) {
+        (Some((thumbprint, _)), Some(token)) if is_token(token) => {
+            return challenge_response(token, thumbprint);
+        }
+        (Some((_, route)), _) => route,
+        // Whoever has their own certificate may renew it with a client of their own.
+        (None, Some(_)) => return None,
+        (None, None) => {
+            let routes = table.routes(HTTPS_PORT).map(|(_, route)| route);
+            let matching =
+                routes.filter(|it| it.certificate.is_some() && it.match_host(&host).is_some());
+            matching.max_by_key(|route| route.match_host(&host))?
+        }
+    };
+
+    // A plain route wins unless its host is less specific.
+    let plain = table.route(port, &host, &http_headers::route_path(path)?);
+    if plain.is_some_and(|(_, plain)| plain.match_host(&host) >= secure.match_host(&host)) {
         return None;
     }
     let target = head.uri.path_and_query()?;
-    let location = match route.port() {
-        443 => format!("https://{host}{target}"),
+    let location = match secure.port() {
+        HTTPS_PORT => format!("https://{host}{target}"),
         port => format!("https://{host}:{port}{target}"),
     };
     let response = Response::builder().status(StatusCode::PERMANENT_REDIRECT);
     response.header(LOCATION, location).body(Bytes::new()).ok()
+}
+
+fn challenge_response(token: &str, thumbprint: Option<&str>) -> Option<Response<Bytes>> {
+    let response = Response::builder().header(CONTENT_TYPE, "text/plain");
+    let Some(thumbprint) = thumbprint else {
+        let why = Bytes::from_static(b"this worker does not know the ACME account yet\n");
+        return response.status(TOO_EARLY).body(why).ok();
+    };
+    response.body(format!("{token}.{thumbprint}").into()).ok()
 }
 
 /// Only base64url is sent back: anything else could be a script.
@@ -82,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_hosts_with_acme_get_answers_to_challenges_and_redirects() {
+    fn only_hosts_with_acme_get_answers_to_challenges() {
         let mut table = Table::default();
         let web = table.services.entry(Default::default()).or_default();
         let routes = ["a.b=1,acme", "c.b=1,acme", "c.b=1", "*=1"];
@@ -102,6 +116,35 @@ mod tests {
             ask("a.b", "/x?y").unwrap().headers()[LOCATION],
             "https://a.b/x?y"
         );
+    }
+
+    #[test]
+    fn a_host_with_its_own_certificate_is_redirected_unless_it_has_a_plain_route() {
+        let mut table = Table::default();
+        let web = table.services.entry(Default::default()).or_default();
+        let routes = ["a.b=1,pem", "*.c=1,pem", "d.b:8443=1,pem"];
+        web.routes = routes.map(|route| route.parse().unwrap()).into();
+        assert_eq!(table.addresses("h"), ["h:80", "h:443", "h:8443"]);
+        assert!(table.is_only_for_redirects(80));
+
+        let web = table.services.entry(Default::default()).or_default();
+        web.routes
+            .extend(["a.b/feed=1", "*=1"].map(|route| route.parse().unwrap()));
+        assert!(!table.is_only_for_redirects(80));
+        for (host, path, location) in [
+            ("a.b", "/x?y", Some("https://a.b/x?y")),
+            ("WWW.c:80", "/", Some("https://www.c/")),
+            ("a.b", "/feed", None),
+            ("a.b", "/.well-known/acme-challenge/t", None),
+            ("d.b", "/", None),
+        ] {
+            let request = http::Request::get(path).header("host", host).body(());
+            let response = respond(&table, 80, &request.unwrap().into_parts().0);
+            let found = response
+                .as_ref()
+                .map(|it| it.headers()[LOCATION].to_str().unwrap());
+            assert_eq!(found, location, "{host}{path}");
+        }
     }
 
     #[test]

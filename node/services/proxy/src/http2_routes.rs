@@ -1,5 +1,5 @@
-//! Serves HTTP routes to clients that speak HTTP/2, as those of gRPC do. Their tasks get HTTP/2,
-//! too, without TLS.
+//! Serves HTTP routes to clients that speak HTTP/2. If that is all they speak, or for gRPC, their
+//! tasks get HTTP/2, too, without TLS. The other requests go through `http2_bridge`.
 //!
 //! Each request is routed, admitted and counted by itself. Both bodies stream at the same time,
 //! with their trailers. A connection of a client has one connection for new requests to each
@@ -14,6 +14,7 @@ use crate::http_routes::{
     BAD_PATH, BUFFER_BYTES_MAX, Call, Client, Destination, Error, FAILED, NO_TASK, READ_MAX,
     Refusal, SILENT,
 };
+use crate::http2_bridge::Bridge;
 use crate::outlier::Sample;
 use crate::response_time::ResponseTime;
 use crate::retry::TRIES_MAX;
@@ -45,6 +46,10 @@ const STREAMS_MAX: u32 = 128;
 const WINDOW_BYTES: u32 = 1 << 20;
 /// Maximum size of the head of a request. Each stream can hold one.
 const HEAD_BYTES_MAX: u32 = 16 << 10;
+/// For browsers, whose uploads cross the internet, and whose cookies must fit as with HTTP/1.1.
+const BROWSER_STREAM_WINDOW_BYTES: u32 = 1 << 20;
+const BROWSER_WINDOW_BYTES: u32 = 2 * BROWSER_STREAM_WINDOW_BYTES;
+const BROWSER_HEAD_BYTES_MAX: u32 = BUFFER_BYTES_MAX as u32;
 /// A healthy task resets streams, too: at its limit, after their deadline, or if they are invalid.
 const ORDINARY_RESETS: [Reason; 3] = [
     Reason::REFUSED_STREAM,
@@ -70,6 +75,7 @@ type Slot = tokio::sync::Mutex<Vec<Arc<Upstream>>>;
 struct Relay {
     client: Client,
     upstreams: Mutex<BTreeMap<Destination, Arc<Slot>>>,
+    bridge: Bridge,
 }
 
 /// A request whose head is on its way to a task.
@@ -81,16 +87,24 @@ struct Sent {
 
 /// Serves a connection until it ends, or has had no request for too long.
 pub(crate) async fn serve(client: Client, stream: Stream) -> Result<(), Error> {
-    let handshake = h2::server::Builder::new()
+    let mut builder = h2::server::Builder::new();
+    builder
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(HEAD_BYTES_MAX)
         .max_send_buffer_size(BUFFER_BYTES_MAX)
-        .initial_connection_window_size(WINDOW_BYTES)
-        .handshake(stream);
+        .initial_connection_window_size(WINDOW_BYTES);
+    if client.offers_http1() {
+        builder
+            .max_header_list_size(BROWSER_HEAD_BYTES_MAX)
+            .initial_window_size(BROWSER_STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(BROWSER_WINDOW_BYTES);
+    }
+    let handshake = builder.handshake(stream);
     let mut connection = client.proxy.clock.timeout(READ_MAX, handshake).await??;
     let relay = Relay {
         client,
         upstreams: Mutex::default(),
+        bridge: Bridge::default(),
     };
     let proxy = &relay.client.proxy;
     let (clock, quiet_max) = (&proxy.clock, proxy.limits.quiet_max);
@@ -130,7 +144,14 @@ pub(crate) async fn serve(client: Client, stream: Stream) -> Result<(), Error> {
 
 impl Relay {
     async fn answer(&self, request: Request<RecvStream>, mut respond: SendResponse<Bytes>) {
-        if let Err((status, why)) = self.forward(request, &mut respond).await {
+        let forwarded = if self.client.offers_http1() && !is_grpc(request.headers()) {
+            self.bridge
+                .forward(&self.client, request, &mut respond)
+                .await
+        } else {
+            self.forward(request, &mut respond).await
+        };
+        if let Err((status, why)) = forwarded {
             // Clients of gRPC translate the status.
             let mut response = Response::new(());
             *response.status_mut() = status;
@@ -313,9 +334,7 @@ async fn respond_with(
     let sample = time.sample(!call.is_served);
     upstream.place.record(call.caller, sample);
     call.measured.responded(!call.is_served);
-    let kind = head.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
-    let is_grpc = kind
-        .is_some_and(|kind| kind == b"application/grpc" || kind.starts_with(b"application/grpc+"));
+    let is_grpc = is_grpc(&head.headers);
     let is_end = body.is_end_stream();
     let Ok(mut to_client) = respond.send_response(Response::from_parts(head, ()), is_end) else {
         return Ok(());
@@ -333,6 +352,12 @@ async fn respond_with(
     Ok(())
 }
 
+/// gRPC-Web is not: it works with HTTP/1.1.
+fn is_grpc(headers: &HeaderMap) -> bool {
+    let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+    kind.is_some_and(|kind| kind == b"application/grpc" || kind.starts_with(b"application/grpc+"))
+}
+
 fn reset_by_peer(error: &h2::Error) -> Option<Reason> {
     error
         .reason()
@@ -347,23 +372,29 @@ async fn pipe(from: &mut RecvStream, to: &mut SendStream<Bytes>) -> Result<(), h
             reason = poll_fn(|context| to.poll_reset(context)) => return Err(reason?.into()),
             data = from.data() => data,
         };
-        let Some(mut data) = data.transpose()? else {
+        let Some(data) = data.transpose()? else {
             break;
         };
         let length = data.len();
-        while !data.is_empty() {
-            to.reserve_capacity(data.len());
-            let free = poll_fn(|context| match to.capacity() {
-                0 => to.poll_capacity(context),
-                free => Poll::Ready(Some(Ok(free))),
-            });
-            let free = free.await.ok_or(Reason::CANCEL)??;
-            to.send_data(data.split_to(free.min(data.len())), false)?;
-        }
+        send_all(data, to).await?;
         from.flow_control().release_capacity(length)?;
     }
     match from.trailers().await? {
         Some(trailers) => to.send_trailers(trailers),
         None => to.send_data(Bytes::new(), true),
     }
+}
+
+/// Sends `data` as the receiver's window allows.
+pub(crate) async fn send_all(mut data: Bytes, to: &mut SendStream<Bytes>) -> Result<(), h2::Error> {
+    while !data.is_empty() {
+        to.reserve_capacity(data.len());
+        let free = poll_fn(|context| match to.capacity() {
+            0 => to.poll_capacity(context),
+            free => Poll::Ready(Some(Ok(free))),
+        });
+        let free = free.await.ok_or(Reason::CANCEL)??;
+        to.send_data(data.split_to(free.min(data.len())), false)?;
+    }
+    Ok(())
 }

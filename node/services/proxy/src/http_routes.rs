@@ -56,7 +56,7 @@ pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 10;
 /// Enough for the first request of most connections.
 const FIRST_READ_BYTES: usize = 1 << 10;
 
-pub(crate) type Body = BoxBody<Bytes, hyper::Error>;
+pub(crate) type Body = BoxBody<Bytes, Error>;
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 /// A service and its target.
 pub(crate) type Destination = (ServiceId, u16);
@@ -102,8 +102,7 @@ pub(crate) struct Client {
     /// That of its requests, unless it is a load balancer.
     source: Source,
     caller: Caller,
-    /// The secret with the certificate of this connection.
-    certificate: Option<String>,
+    tls: Option<tls::Session>,
     state: Mutex<State>,
 }
 
@@ -121,7 +120,7 @@ struct State {
 enum Payload {
     /// It has a known, small length, and has arrived.
     Whole(Bytes),
-    Stream(Incoming),
+    Stream(Body),
 }
 
 /// A request that has its service. It is an error of its caller unless it was served.
@@ -192,7 +191,7 @@ pub(crate) async fn serve(
         caller,
         source: Source::new(&origin),
         origin,
-        certificate: None,
+        tls: None,
         state: Mutex::default(),
     };
     tokio::select! {
@@ -206,12 +205,30 @@ pub(crate) async fn serve(
 }
 
 impl Client {
+    pub(crate) fn offers_http1(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.offers_http1)
+    }
+
+    /// The same client, for a request beside those of `self`. It has its own connection to a task.
+    pub(crate) fn another(&self) -> Client {
+        Client {
+            proxy: self.proxy.clone(),
+            port: self.port,
+            origin: self.origin.clone(),
+            source: self.source.clone(),
+            caller: self.caller,
+            tls: self.tls.clone(),
+            state: Mutex::default(),
+        }
+    }
+
     async fn run(mut self, mut stream: Stream) -> Result<(), Error> {
         let clock = self.proxy.clock.clone();
         if self.origin.is_tls {
             let handshake = Box::pin(tls::accept(&self.proxy, self.port, stream));
-            let (secured, secret) = clock.timeout(READ_MAX, handshake).await??;
-            (stream, self.certificate) = (secured, Some(secret));
+            let (secured, session) = clock.timeout(READ_MAX, handshake).await??;
+            stream = secured;
+            self.tls = Some(session);
         }
         let (stream, is_http2) = clock.timeout(READ_MAX, detect_http2(stream)).await??;
         if is_http2 {
@@ -271,7 +288,14 @@ impl Client {
         response
     }
 
-    async fn forward(&self, mut request: Request<Incoming>) -> Result<Response<Body>, Refusal> {
+    /// Passes a request to a task, with HTTP/1.1.
+    pub(crate) async fn forward<B>(
+        &self,
+        mut request: Request<B>,
+    ) -> Result<Response<Body>, Refusal>
+    where
+        B: hyper::body::Body<Data = Bytes, Error: Into<Error>> + Send + Sync + 'static,
+    {
         let near = hyper::upgrade::on(&mut request);
         let (mut head, body) = request.into_parts();
         if let Some(response) = acme::answer(&self.proxy, self.port, &head).await {
@@ -279,7 +303,10 @@ impl Client {
         }
         let (host, mut call) = self.begin(&head)?;
         // A client that holds a small body back must not hold a place in the bulkhead.
-        let body = self.read_if_small(body).await?;
+        let body = match body.size_hint().exact() {
+            Some(0) => Payload::Whole(Bytes::new()),
+            _ => self.read_if_small(body.map_err(Into::into).boxed()).await?,
+        };
         self.admit(&mut call).await?;
         let admitted = call.admitted.take();
         let is_websocket = http_headers::remove_hop_by_hop(&mut head.headers);
@@ -293,22 +320,19 @@ impl Client {
             }
             call.is_served = true;
             lock(&self.state).upgrade = Some((near, hyper::upgrade::on(&mut response), admitted));
-            return Ok(response.map(BodyExt::boxed));
+            return Ok(response.map(|body| body.map_err(Error::from).boxed()));
         }
         call.is_served = !response.status().is_server_error();
         // The request counts until its body is dropped.
         let hold = move |error| {
             let _held = &admitted;
-            error
+            Error::from(error)
         };
         Ok(response.map(|body| body.map_err(hold).boxed()))
     }
 
-    async fn read_if_small(&self, body: Incoming) -> Result<Payload, Refusal> {
+    async fn read_if_small(&self, body: Body) -> Result<Payload, Refusal> {
         let size = body.size_hint().exact();
-        if size == Some(0) {
-            return Ok(Payload::Whole(Bytes::new()));
-        }
         if size.is_none_or(|size| size > BUFFER_BYTES_MAX as u64) {
             return Ok(Payload::Stream(body));
         }
@@ -378,7 +402,7 @@ impl Client {
         let (service, route) = table.route(self.port, &host, &path).ok_or(NO_ROUTE)?;
         let class = route.class.unwrap_or_else(|| table.class_of(self.caller));
         // A service gets no requests under a certificate that it has no permission to.
-        if route.secret().as_deref() != self.certificate.as_deref() {
+        if route.secret().as_deref() != self.tls.as_ref().map(|tls| tls.secret.as_str()) {
             return Err(MISDIRECTED);
         }
         Ok(((service, route.target), class, route.feature.clone()))

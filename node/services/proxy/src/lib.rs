@@ -23,9 +23,9 @@
 //! task, with [`breaker`], [`outlier`], [`retry`] and [`share`]; [`shed`], [`rate`] and [`gate`],
 //! the limits of a service. [`callers`] counts who calls a service. Then `listener`, the ports;
 //! [`admission`], the wait for a place; `connection`, the life of one connection, with
-//! `response_time`. For HTTP: `http_routes` and `http2_routes`, with `http_headers`, `metered` and
-//! `tls` with `acme`. [`tunnel`] leads to the containers of other workers. `routing` checks which
-//! tasks an alias leads to.
+//! `response_time`. For HTTP: `http_routes`, `http2_routes` and `http2_bridge`, with
+//! `http_headers`, `metered` and `tls` with `acme`. [`tunnel`] leads to the containers of other
+//! workers. `routing` checks which tasks an alias leads to.
 //!
 //! `upstream` shares idle HTTP/1 connections between clients.
 //!
@@ -53,6 +53,7 @@ mod connection;
 mod copy;
 pub mod forwarding;
 pub mod gate;
+mod http2_bridge;
 mod http2_routes;
 mod http_headers;
 mod http_routes;

@@ -583,7 +583,11 @@ impl Proxy {
                 Err(error) => error,
             };
             let problem = format!("the published port {port} is unavailable here: {error}");
-            if lock(&self.problems).insert(key.clone(), problem.clone()) != Some(problem.clone()) {
+            if self.table().is_only_for_redirects(*port) {
+                lock(&self.problems).remove(key);
+            } else if lock(&self.problems).insert(key.clone(), problem.clone())
+                != Some(problem.clone())
+            {
                 tracing::warn!(port, "{problem}");
             }
             self.clock.sleep(LISTEN_PAUSE).await;

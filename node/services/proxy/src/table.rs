@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use service::class::Class;
 use service::names::RoutingCheck;
 use service::networks::{Networks, may_reach};
-use service::routes::CHALLENGE_PORT;
+use service::routes::{CHALLENGE_PORT, HTTP_PORT, HTTPS_PORT};
 use service::spec::{Route, Traffic};
 use service::upstreams::slot_and_service;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,6 +56,9 @@ pub struct Table {
     /// Tasks in the network of a holder can connect from these addresses.
     #[serde(default)]
     pub floating_ips: BTreeSet<IpAddr>,
+    /// Whether this machine needs port 80 for something else than redirects to HTTPS.
+    #[serde(default)]
+    pub is_http_port_taken: bool,
 }
 
 /// The state of the worker that made a table. It matters to a proxy that outlives its worker.
@@ -325,6 +328,7 @@ impl Table {
 
     /// Removes the published ports and routes that use one of `reserved`, and notes each problem.
     pub fn remove_ports(&mut self, reserved: &[u16], why: &str) {
+        self.is_http_port_taken |= reserved.contains(&HTTP_PORT);
         for service in self.services.values_mut() {
             let name = &service.name;
             let mut is_free = |port: u16| {
@@ -345,6 +349,26 @@ impl Table {
     pub fn addresses(&self, host: &str) -> Vec<String> {
         let all = self.frontends(host).into_keys();
         all.map(|(host, port)| format!("{host}:{port}")).collect()
+    }
+
+    /// Whether `port` is open only for redirects to HTTPS. No service has claimed it then, so it is
+    /// no problem if another program has it.
+    pub fn is_only_for_redirects(&self, port: u16) -> bool {
+        let is_claimed = |service: &Service| {
+            let routed = service.routes.iter().flat_map(Route::ports);
+            let published = service.ports.iter().map(|(port, _)| *port);
+            routed.chain(published).any(|claimed| claimed == HTTP_PORT)
+        };
+        port == HTTP_PORT
+            && !self.is_http_port_taken
+            && self
+                .routes(HTTPS_PORT)
+                .any(|(_, route)| route.certificate.is_some())
+            && !self.services.values().any(is_claimed)
+            && self
+                .balancer
+                .as_ref()
+                .is_none_or(|it| it.health_port != port)
     }
 
     /// Who connects from this address.
@@ -386,7 +410,7 @@ impl Table {
     }
 
     /// The oldest service comes last, so that it wins among equal routes.
-    fn routes(&self, port: u16) -> impl Iterator<Item = (ServiceId, &Route)> {
+    pub(crate) fn routes(&self, port: u16) -> impl Iterator<Item = (ServiceId, &Route)> {
         let services = self.services.iter().rev();
         let all =
             services.flat_map(|(id, service)| service.routes.iter().map(move |route| (*id, route)));
@@ -415,6 +439,13 @@ impl Table {
                 let (port, is_tls) = (route.port(), route.certificate.is_some());
                 add(host, port, Frontend::Routes { port, is_tls });
             }
+        }
+        if self.is_only_for_redirects(HTTP_PORT) {
+            let frontend = Frontend::Routes {
+                port: HTTP_PORT,
+                is_tls: false,
+            };
+            add(host, HTTP_PORT, frontend);
         }
         for (port, (caller, named)) in &self.upstreams {
             add("127.0.0.1", *port, Frontend::Named(*caller, named.clone()));

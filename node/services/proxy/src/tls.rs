@@ -5,7 +5,7 @@ use rt::Stream;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::Acceptor;
+use rustls::server::{Acceptor, ClientHello};
 use std::sync::Arc;
 use std::{fmt, io};
 use tokio_rustls::LazyConfigAcceptor;
@@ -32,9 +32,7 @@ impl Certificate {
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
             .map_err(|error| format!("{error}; the key must belong to the first certificate"))?;
-        // Tasks get the version that the client speaks, and most tasks have only HTTP/1. So HTTP/2
-        // is for clients that offer nothing else, as those of gRPC do.
-        config.alpn_protocols = ["http/1.1", "http/1.0", "h2"].map(Vec::from).to_vec();
+        config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).to_vec();
         Ok(Certificate {
             config: Arc::new(config),
             // Only text around the sections of PEM can be anything but ASCII.
@@ -62,21 +60,38 @@ impl fmt::Debug for Certificate {
     }
 }
 
-/// Runs the handshake of a client of `port`. Returns the stream, and the secret of its certificate.
+/// What a handshake has settled.
+#[derive(Clone)]
+pub(crate) struct Session {
+    /// The secret with the certificate.
+    pub(crate) secret: String,
+    /// Whether the client could have spoken HTTP/1, as browsers can, and clients of gRPC cannot.
+    pub(crate) offers_http1: bool,
+}
+
+/// Runs the handshake of a client of `port`.
 pub(crate) async fn accept(
     proxy: &Proxy,
     port: u16,
     client: Stream,
-) -> io::Result<(Stream, String)> {
+) -> io::Result<(Stream, Session)> {
     let start = LazyConfigAcceptor::new(Acceptor::default(), client).await?;
-    let host = start
-        .client_hello()
-        .server_name()
-        .unwrap_or_default()
-        .to_ascii_lowercase();
+    let (host, offers_http1) = read_hello(&start.client_hello());
     let Some((secret, certificate)) = proxy.table().certificate(port, &host) else {
         return Err(io::Error::other(format!("no certificate for {host:?}")));
     };
+
     let stream = start.into_stream(certificate.config).await?;
-    Ok((Box::new(stream), secret))
+    let session = Session {
+        secret,
+        offers_http1,
+    };
+    Ok((Box::new(stream), session))
+}
+
+/// The host that the client asks for, and whether it offers HTTP/1.
+fn read_hello(hello: &ClientHello<'_>) -> (String, bool) {
+    let host = hello.server_name().unwrap_or_default().to_ascii_lowercase();
+    let mut protocols = hello.alpn().into_iter().flatten();
+    (host, protocols.any(|name| name == b"http/1.1"))
 }
