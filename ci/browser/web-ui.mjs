@@ -200,6 +200,47 @@ removed.add("wiki-app");
 await confirm("Remove");
 await see("There is no service with this name");
 
+// A finished job, and a console in a container.
+const image = seaworthy("image", "push", process.env.BUSYBOX_ARCHIVE, "tools/busybox").trim();
+const tools = {
+  migrate: { image, command: ["true"], restart: "no" },
+  app: { image, command: ["sleep", "1000"], stop_grace_period: "1s" },
+};
+tools.app.depends_on = { migrate: { condition: "service_completed_successfully" } };
+writeFileSync(`${shots}/compose.yaml`, JSON.stringify({ services: tools }));
+seaworthy("apply", "-f", `${shots}/compose.yaml`, "--name", "tools", "--wait");
+await go("services");
+const finished = page.getByRole("row", { name: /tools-migrate.* finished/ });
+await finished.waitFor();
+check((await finished.locator(".bad").count()) === 0, "a finished job is not red");
+await judge("job");
+
+await go("services/tools-app");
+await click("Open console");
+const screen = page.getByLabel("Console output");
+const enter = (line) => page.keyboard.type(`${line}\n`);
+await screen.getByText("#").waitFor();
+await enter("printf '\\033[32m%s\\033[0m <b id=injected>\\n' $((6 * 7))");
+const answer = screen.getByText("42", { exact: true });
+check((await answer.evaluate((one) => getComputedStyle(one).color)) === "rgb(127, 214, 138)", "the console has colors");
+check((await page.locator("#injected").count()) === 0, "the console shows HTML as text");
+await enter("sleep 500");
+await page.waitForTimeout(1_000);
+await page.keyboard.press("Control+c");
+await enter("echo interrupted $?");
+await screen.getByText("interrupted 130").waitFor();
+await judge("console");
+await page.setViewportSize({ width: 390, height: 800 });
+await page.waitForTimeout(300);
+await enter("stty size");
+await screen.getByText(/^24 [2-5]\d\s*$/).waitFor();
+await page.setViewportSize({ width: 1280, height: 860 });
+await enter("exit 3");
+await see("The shell has exited with code 3");
+await go("");
+for (const name of Object.keys(tools)) removed.add(`tools-${name}`);
+seaworthy("stack", "rm", "tools");
+
 // Stop and start, update and roll back.
 await go("services/mail");
 await confirm("Stop");

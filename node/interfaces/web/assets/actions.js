@@ -2,7 +2,7 @@
 
 import { html, useEffect, useRef, useState } from "./ui.js";
 import { send } from "./client.js";
-import { duration, hasEnded, plural } from "./words.js";
+import { duration, hasEnded, isJobDone, plural } from "./words.js";
 
 const PLAN_DELAY_MS = 250;
 
@@ -14,6 +14,7 @@ export function ServiceActions({ service }) {
   const button = (name, Content) =>
     html`<button onClick=${() => setDialog(html`<${Content} ...${{ service, path, close }} />`)}>${name}</button>`;
   if (service.removing) return null;
+  if (service.spec.one_off) return html`<div class="actions"><${Lifecycle} name=${service.name} services=${[service]} /></div>`;
   return html`
     <div class="actions">
       ${service.mode === "replicated" && !service.spec.builtin && button("Scale", Scale)}
@@ -61,8 +62,7 @@ const LIFECYCLE = [
   },
 ];
 
-const isJobDone = (service) => service.desired_tasks > 0 && service.completed_tasks >= service.desired_tasks;
-const canRun = (service) => !service.spec.builtin && !isJobDone(service);
+const canRun = (service) => !service.spec.builtin && !service.spec.one_off && !isJobDone(service);
 const control = (action) => (path) => send("POST", `${path}/control`, { body: { action } });
 
 /** The same for a stack, each with one request. None of them runs a job again. */
@@ -100,7 +100,8 @@ const STACK_LIFECYCLE = [
 export function Lifecycle({ name, services, stack }) {
   const [dialog, setDialog] = useState(null);
   const buttons = (stack ? STACK_LIFECYCLE : LIFECYCLE).map((action) => {
-    const targets = services.filter((service) => !service.removing && action.appliesTo(service));
+    const isPossible = (service) => !service.removing && (!service.spec.one_off || action.verb === "Remove");
+    const targets = services.filter((service) => isPossible(service) && action.appliesTo(service));
     const others = services.filter((service) => !targets.includes(service) && service.running_tasks > 0);
     const open = () => setDialog(html`<${Confirm} ...${{ name, stack, action, targets, others }} close=${() => setDialog(null)} />`);
     return targets.length > 0 && html`<button key=${action.verb} onClick=${open}>${action.verb}</button>`;

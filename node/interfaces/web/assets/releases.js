@@ -91,16 +91,29 @@ function StoredChanges({ path }) {
   return html`<${Problem} error=${error} />${value && html`<${Changes} changes=${value.changes} />`}`;
 }
 
+/** Variables often hold passwords, and others may see the screen. */
+const withoutValue = (line) => line.replace(/^([-+] env\..*?) = .*/s, "$1 = ••••••");
+
 function Changes({ changes }) {
+  const [showsValues, setShowsValues] = useState(false);
   const shown = changes.filter((change) => change.action !== "unchanged");
   if (shown.length === 0) return html`<p class="dim">No service changes.</p>`;
 
-  return shown.map(
-    ({ name, action, effects, diff }) => html`<div class="release-change">
-      <p><b>${name}</b> ${action}${effects && html`<span class="dim">: ${effects.join("; ")}</span>`}</p>
-      ${diff && html`<pre class="spec">${diff.join("\n")}</pre>`}
-    </div>`,
-  );
+  const hasValues = shown.some(({ diff }) => diff?.some((line) => line !== withoutValue(line)));
+  return html`
+    ${shown.map(
+      ({ name, action, effects, diff }) => html`<div class="release-change">
+        <p><b>${name}</b> ${action}${effects && html`<span class="dim">: ${effects.join("; ")}</span>`}</p>
+        ${diff && html`<pre class="spec">${(showsValues ? diff : diff.map(withoutValue)).join("\n")}</pre>`}
+      </div>`,
+    )}
+    ${
+      hasValues &&
+      html`<button type="button" class="quiet" onClick=${() => setShowsValues(!showsValues)}>
+        ${showsValues ? "Hide environment values" : "Show environment values"}
+      </button>`
+    }
+  `;
 }
 
 function Rollback({ stack, path, to, close }) {

@@ -5,12 +5,13 @@ import { get } from "./client.js";
 import { state } from "./cluster.js";
 import { ServiceActions } from "./actions.js";
 import { Charts } from "./charts.js";
+import { Console } from "./console.js";
 import { Logs } from "./logs.js";
 import { Ago, Events, Facts, Filter, Share, State, Table, usePoll } from "./parts.js";
 import { Ports } from "./stacks.js";
 import { TaskTable } from "./tasks.js";
 import { Calls, Traffic } from "./traffic.js";
-import { byName, missesTasks, program, serviceState } from "./words.js";
+import { byName, hasConsole, missesTasks, program, serviceState, wantedTasks } from "./words.js";
 
 /** Pause between two readings of the explanation. */
 const EXPLAIN_MS = 2_000;
@@ -20,7 +21,7 @@ const COLUMNS = [
   {
     name: "Running",
     width: "9rem",
-    cell: (one) => html`<${Share} have=${one.running_tasks} want=${one.desired_tasks} />`,
+    cell: (one) => html`<${Share} have=${one.running_tasks} want=${wantedTasks(one)} />`,
   },
   {
     name: "State",
@@ -75,7 +76,7 @@ export function Service({ name }) {
       <${ServiceActions} service=${service} />
     </header>
     <${Facts} facts=${[
-      ["Running", html`<${Share} have=${service.running_tasks} want=${service.desired_tasks} />`],
+      ["Running", html`<${Share} have=${service.running_tasks} want=${wantedTasks(service)} />`],
       spec.stack && ["Stack", html`<a href=${`#/stacks/${encodeURIComponent(spec.stack)}`}>${spec.stack}</a>`],
       ["Version", service.version],
       ["Updated", html`<${Ago} ms=${service.updated_ms} /> ago`],
@@ -91,6 +92,7 @@ export function Service({ name }) {
       <${TaskTable} tasks=${tasks} of="service" />
     </section>
     <${Logs} services=${[service]} key=${service.id} />
+    <${Console} task=${tasks.find((task) => hasConsole(task, service))} key=${`console ${service.id}`} />
     <${Traffic} name=${name} />
     <div class="columns even">
       <section>

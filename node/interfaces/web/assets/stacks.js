@@ -8,7 +8,7 @@ import { useNodesUsage } from "./charts.js";
 import { Logs } from "./logs.js";
 import { Ago, Facts, Share, State, Table, usePoll } from "./parts.js";
 import { Releases } from "./releases.js";
-import { byName, duration, serviceState, size } from "./words.js";
+import { byName, duration, serviceState, size, wantedTasks } from "./words.js";
 
 const link = (kind, name) => html`<a href=${`#/${kind}/${encodeURIComponent(name)}`}>${name}</a>`;
 const spaced = (items) => items.map((item, at) => html`${at > 0 && ", "}${item}`);
@@ -43,7 +43,7 @@ const SERVICE_COLUMNS = [
   {
     name: "Running",
     width: "9rem",
-    cell: (one) => html`<${Share} have=${one.running_tasks} want=${one.desired_tasks - one.completed_tasks} />`,
+    cell: (one) => html`<${Share} have=${one.running_tasks} want=${wantedTasks(one)} />`,
   },
   {
     name: "State",

@@ -3,8 +3,9 @@
 import { html, useEffect, useMemo, useRef, useState } from "./ui.js";
 import { get } from "./client.js";
 import { state } from "./cluster.js";
+import { Console } from "./console.js";
 import { Ago, Events, Facts, Filter, State, Table } from "./parts.js";
-import { hasEnded, plural, taskState } from "./words.js";
+import { hasConsole, hasEnded, plural, taskState } from "./words.js";
 
 const COLUMNS = [
   {
@@ -99,6 +100,7 @@ export function Task({ id }) {
       task.message && ["Message", task.message],
     ]} />
     <${Output} task=${task} key=${task.id} />
+    <${Console} task=${hasConsole(task, state.services.get(task.service_id)) ? task : null} key=${`console ${task.id}`} />
     <section>
       <h2>Events</h2>
       <${Events} events=${events} empty="No recent events." />

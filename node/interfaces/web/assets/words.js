@@ -32,17 +32,30 @@ export function serviceState(service, health) {
   const phase = phases[service.rollout.phase];
   if (service.removing) return { word: "removing", kind: "busy" };
   if (service.spec.builtin) return { word: "built in", kind: "ok" };
+  if (service.spec.one_off) return { word: "one-off run", kind: service.desired_tasks > 0 ? "busy" : "off" };
   if (service.converged && (service.spec.stopped || (service.mode === "replicated" && service.spec.replicas === 0)))
     return { word: "stopped", kind: "off" };
   const crashes = ({ kind, object }) => kind === "task_crash_loop" && object === service.name;
   if (!phase && health?.conditions?.some(crashes)) return { word: "crash loop", kind: "bad" };
   if (missesTasks(service) && !phase) return { word: "missing tasks", kind: "bad" };
   if (service.rebalancing) return { word: "rebalancing", kind: "busy" };
+  if (service.converged && service.spec.schedule) return { word: "scheduled", kind: "ok" };
+  if (service.converged && isJobDone(service)) return { word: "finished", kind: "off" };
   if (service.converged) return { word: "converged", kind: "ok" };
   if (!phase) return { word: "converging", kind: "busy" };
   const progress = `${service.updated_tasks}/${service.desired_tasks}`;
   return { word: `${phase} ${progress}`, kind: phase === "paused" ? "wait" : "busy" };
 }
+
+export const isJobDone = (service) => service.desired_tasks > 0 && service.completed_tasks >= service.desired_tasks;
+
+/** A job that has finished needs no task. */
+export const wantedTasks = (service) => Math.max(0, service.desired_tasks - service.completed_tasks);
+
+/** Whether a shell can be opened in a task of `service`. */
+export const hasConsole = (task, service) =>
+  Boolean(service?.spec.image) && task.desired === "run" && !task.lost_ms && !task.restarting &&
+  ["starting", "running"].includes(task.state);
 
 export const missesTasks = (service) =>
   !service.removing && service.running_tasks + service.completed_tasks < service.desired_tasks;

@@ -58,6 +58,7 @@ assets! {
     "/web/icon.svg": SVG = "icon.svg";
     "/web/app.js": JAVASCRIPT = "app.js";
     "/web/charts.js": JAVASCRIPT = "charts.js";
+    "/web/console.js": JAVASCRIPT = "console.js";
     "/web/logs.js": JAVASCRIPT = "logs.js";
     "/web/ui.js": JAVASCRIPT = "ui.js";
     "/web/client.js": JAVASCRIPT = "client.js";
@@ -80,6 +81,7 @@ assets! {
     "/web/vendor/preact.js": JAVASCRIPT = "vendor/preact.js";
     "/web/vendor/hooks.js": JAVASCRIPT = "vendor/hooks.js";
     "/web/vendor/htm.js": JAVASCRIPT = "vendor/htm.js";
+    "/web/vendor/xterm.js": JAVASCRIPT = "vendor/xterm.js";
 }
 
 /// The file at the path of a URL.
@@ -100,7 +102,11 @@ mod tests {
 
     #[test]
     fn page_is_small() {
-        let bytes: usize = ASSETS.iter().map(|asset| asset.body.len()).sum();
+        // The terminal emulator is loaded only when a console opens.
+        let eager = ASSETS
+            .iter()
+            .filter(|asset| !asset.path.ends_with("/xterm.js"));
+        let bytes: usize = eager.map(|asset| asset.body.len()).sum();
         assert!(bytes < BYTES_MAX, "{bytes} bytes");
     }
 
