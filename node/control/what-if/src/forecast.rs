@@ -123,7 +123,7 @@ pub(crate) fn pending(view: &ClusterView, service: ServiceId) -> Option<&Task> {
 /// `on-failure` too, so that does not make a job.
 pub(crate) fn is_job(spec: &Spec) -> bool {
     let has_ports = !(spec.ports.is_empty() && spec.expose.is_empty() && spec.routes.is_empty());
-    spec.schedule.is_some()
+    spec.is_occasional()
         || spec.restart.condition == RestartCondition::Never
             && !has_ports
             && spec.volumes.is_empty()

@@ -157,7 +157,8 @@ fn add_services(answer: &mut WhatIfAnswer, input: &Input, faults: &Faults<'_>, a
     let is_early = faults.is_detected_early(input);
     let lease_ms = Knobs::default().worker_lease.as_millis() as u64;
     let (mut out_already, mut hit_count) = (Vec::new(), 0);
-    for service in before.services.values().filter(|service| !service.removing) {
+    let services = before.services.values();
+    for service in services.filter(|it| !it.removing && it.current.spec.one_off.is_none()) {
         let spec = &service.current.spec;
         let live = || {
             before

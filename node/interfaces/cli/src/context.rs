@@ -38,10 +38,28 @@ pub type Archiver = fn(&str) -> io::Result<InputStream>;
 
 /// The terminal of standard input, while it passes each key on.
 pub struct Terminal {
-    pub rows: u16,
-    pub columns: u16,
+    /// Returns its rows and columns now.
+    pub size: fn() -> Option<(u16, u16)>,
     /// Dropping it restores the earlier settings.
-    pub restore: Box<dyn Send>,
+    pub restore: Box<dyn Send + Sync>,
+}
+
+/// The local side of `cp`.
+#[derive(Clone, Copy)]
+pub struct Copier {
+    /// Streams a file or directory as a tar archive.
+    pub pack: fn(&str) -> io::Result<InputStream>,
+    /// Begins to unpack to a destination. The second argument is the path from which the archive
+    /// was made, and the third says whether files keep their owners.
+    pub unpack: fn(&str, &str, bool) -> io::Result<Box<dyn Unpacker>>,
+}
+
+/// Writes the files of a tar archive while it arrives.
+pub trait Unpacker: Send {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()>;
+
+    /// Waits until all files are written.
+    fn finish(&mut self) -> io::Result<()>;
 }
 
 /// Opens the storage at a location, with the environment variables; creates it if the flag is set.
@@ -148,6 +166,8 @@ pub struct Context {
     inspector: FileInspector,
     pub(crate) archiver: Archiver,
     pub(crate) raw_terminal: fn() -> io::Result<Terminal>,
+    pub(crate) copier: Copier,
+    interrupts: fn() -> BoxFuture<'static, ()>,
     /// None: tags of images are submitted as they are.
     registries: Option<Images>,
     pub(crate) builder: Builder,
@@ -194,6 +214,11 @@ impl Context {
             inspector: |_| Ok(Entry::Missing),
             archiver: |_| Err(io::ErrorKind::Unsupported.into()),
             raw_terminal: || Err(io::ErrorKind::Unsupported.into()),
+            copier: Copier {
+                pack: |_| Err(io::ErrorKind::Unsupported.into()),
+                unpack: |_, _, _| Err(io::ErrorKind::Unsupported.into()),
+            },
+            interrupts: || Box::pin(std::future::pending()),
             registries: None,
             builder: |_| Box::pin(async { Err(no_host()) }),
             storage: Box::new(|_, _, _| {
@@ -230,6 +255,22 @@ impl Context {
     pub fn with_terminal(mut self, raw: fn() -> io::Result<Terminal>) -> Self {
         self.raw_terminal = raw;
         self
+    }
+
+    pub fn with_copier(mut self, copier: Copier) -> Self {
+        self.copier = copier;
+        self
+    }
+
+    /// Sets the source of [`Context::interrupted`].
+    pub fn with_interrupts(mut self, interrupts: fn() -> BoxFuture<'static, ()>) -> Self {
+        self.interrupts = interrupts;
+        self
+    }
+
+    /// Catches SIGINT and SIGTERM from now on. The future ends with the first of them.
+    pub(crate) fn interrupted(&self) -> BoxFuture<'static, ()> {
+        (self.interrupts)()
     }
 
     pub fn printing_to_terminal(mut self, is_terminal: bool) -> Self {
@@ -345,8 +386,12 @@ impl Context {
 
     /// Writes to standard error. Errors are ignored: there is no other place to report them.
     pub fn err(&self, text: &str) {
+        self.err_bytes(text.as_bytes());
+    }
+
+    pub(crate) fn err_bytes(&self, bytes: &[u8]) {
         let mut err = lock(&self.err);
-        drop(err.write_all(text.as_bytes()).and_then(|()| err.flush()));
+        drop(err.write_all(bytes).and_then(|()| err.flush()));
     }
 
     /// Writes a line to standard error.
@@ -394,7 +439,7 @@ pub(crate) fn read_part(input: &mut InputStream, bytes_max: usize) -> io::Result
 }
 
 pub(crate) fn unreadable_input(error: io::Error) -> Error {
-    Error::local(format!("cannot read standard input: {error}"), "")
+    Error::local(format!("cannot read the input: {error}"), "")
 }
 
 pub(crate) fn no_host() -> Error {

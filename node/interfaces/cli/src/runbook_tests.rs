@@ -35,7 +35,7 @@ const ANSWERED: &str = "
     cluster recover --force --data-dir d
     node ls --format {{.ID}}
 
-    up -d | down | run nginx | stack deploy -c c.yaml shop | service stop web | swarm init
+    up -d | down | stack deploy -c c.yaml shop | service stop web | swarm init
 
     --config c.yaml --validate
     --validate-config

@@ -33,3 +33,31 @@ pub struct LogsAnswer {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub text_base64: Option<String>,
 }
+
+/// The log of a task that the cluster has deleted. Its worker keeps it for a while.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct KeptLog {
+    pub task: TaskId,
+    pub service: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
+    pub slot: u64,
+    /// Name of the worker. Managers add it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub node: String,
+    /// When the task was deleted, milliseconds since the Unix epoch.
+    #[serde(default)]
+    pub deleted_ms: u64,
+    /// Size on the worker's disk.
+    #[serde(default)]
+    pub bytes: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct KeptLogsResponse {
+    /// By task.
+    pub logs: Vec<KeptLog>,
+    /// One for each worker that could not be read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub errors: Vec<String>,
+}

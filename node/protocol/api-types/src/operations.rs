@@ -26,7 +26,7 @@ use crate::changes::ChangesRequest;
 use crate::cluster::*;
 use crate::diagnostics::{ManagerLogAnswer, ProfileAnswer};
 use crate::events::EventsAnswer;
-use crate::exec::{ExecInput, ExecInputWritten, ExecOutput, ExecRequest, ExecStarted};
+use crate::exec::*;
 use crate::explain::{ExplainAnswer, PlanAnswer};
 use crate::floating_ips::{FloatingIpList, FloatingIpRequest};
 use crate::header::{ReadHeader, WriteHeader};
@@ -35,7 +35,7 @@ use crate::images::{
     PushRequest,
 };
 use crate::kv::*;
-use crate::logs::LogsAnswer;
+use crate::logs::{KeptLogsResponse, LogsAnswer};
 use crate::machines::{SyncAnswer, SyncRequest};
 use crate::nodes::{LabelsRequest, NodeAnswer, NodesAnswer, WorkerTasksAnswer};
 use crate::operation::{
@@ -66,6 +66,7 @@ use base::error::Code;
 use http::Method;
 use identity::permissions::Kind;
 use service::Spec;
+use service::one_off::RunOptions;
 use worker_protocol::report::WorkerReports;
 use worker_protocol::{AssignmentsAnswer, EndpointsAnswer, HeartbeatCall, RegisterCall, Reply};
 

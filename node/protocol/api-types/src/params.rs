@@ -481,7 +481,7 @@ params! {
 
     /// Only events after this log entry: the last `index` received.
     AFTER_EVENT: u64 = Query "after";
-    /// Only events of this task.
+    /// Only those of this task.
     OF_TASK: TaskId = Query "task";
     /// Maximum number of events to return; 1000 by default and at most.
     EVENTS_LIMIT: NonZeroU64 = Query "limit";

@@ -10,7 +10,8 @@
 //! [`networks`], who reaches whom, and by which [`names`]; [`network_volume`], file servers;
 //! [`graph`], who depends on whom; [`grouping`], which services are placed together;
 //! [`schedule`], times of jobs; [`units`], parsers for amounts; [`task`], the states of a task;
-//! [`status`], those of rollouts and workers; [`release`], all services of a stack at one time.
+//! [`status`], those of rollouts and workers; [`release`], all services of a stack at one time;
+//! [`one_off`], single runs of a command.
 //!
 //! [`resilience`] has the tables inside `[traffic]`, and [`class`] the priorities of calls.
 //! About calls: [`policy`], which ones are let in; [`slo`] with [`latency`]; [`ramp`].
@@ -32,6 +33,7 @@ mod mount;
 pub mod names;
 pub mod network_volume;
 pub mod networks;
+pub mod one_off;
 pub mod policy;
 pub mod ports;
 pub mod ramp;

@@ -84,8 +84,12 @@ pub struct Spec {
     /// Whether the service has no running tasks for now, as after `stack stop`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stopped: bool,
-    /// Runs the tasks only at these times: the five fields of cron, in UTC, such as `30 2 * * *`.
-    /// Needs the restart condition `never` or `on-failure`.
+    /// Set by the cluster for a one-off run of another service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub one_off: Option<Box<crate::one_off::OneOff>>,
+    /// Runs the tasks only at these times: the five fields of cron, such as `30 2 * * *`. They are
+    /// in UTC, unless a time zone precedes them: `CRON_TZ=Europe/Berlin 30 2 * * *`. Needs the
+    /// restart condition `never` or `on-failure`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
     /// How a new version replaces the old one.
@@ -532,6 +536,7 @@ impl Spec {
             restart: Restart::default(),
             restarts: 0,
             stopped: false,
+            one_off: None,
             schedule: None,
             update: Update::default(),
             stop_grace_ms: stop_grace_ms(),
@@ -570,6 +575,12 @@ impl Spec {
             .chain(self.archive_parts())
             .chain(self.mount_secrets())
             .chain(&self.container.registry_secret)
+    }
+
+    /// Whether it has tasks only now and then: on its schedule, or as a one-off run. Such a task is
+    /// never moved, and no task is missing without one.
+    pub fn is_occasional(&self) -> bool {
+        self.schedule.is_some() || self.one_off.is_some()
     }
 
     /// Whether it has a volume that only one task may use at a time.

@@ -490,6 +490,7 @@ impl Loop {
                 ports.insert(address);
             }
         }
+        unbound.retain(|_, problem| !table.is_only_for_redirects(problem.port));
         for (port, to) in relay::published(table) {
             let service = &table.services[&to.service];
             let host = service.publish_host(port, host);

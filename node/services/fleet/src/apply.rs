@@ -4,7 +4,8 @@
 //! `traffic` and `breakers`, each with its commands; `standby`, what a site does to its services;
 //! `acme`; `transfers`, moves and imports of volumes; `stacks`, ownership; `events`; `invariants`,
 //! what no command may do; `preparations`, what workers get ready in advance; `floating_ips`;
-//! `replication`, `replica_sets` and `storage`, replicated volumes; `releases` and `history`.
+//! `replication`, `replica_sets` and `storage`, replicated volumes; `releases` and `history`;
+//! `runs`, one-off commands.
 
 mod acme;
 mod breakers;
@@ -19,6 +20,7 @@ mod register;
 mod releases;
 mod replica_sets;
 mod replication;
+mod runs;
 mod secrets;
 mod service_size;
 mod services;
@@ -87,6 +89,11 @@ impl Fleet {
             }
             Command::FloatingIpRemove { address } => self.remove_floating_ip(*address, at),
             Command::ServiceRemove { name, condition } => self.remove_service(name, *condition, at),
+            Command::ServiceRun {
+                name,
+                condition,
+                options,
+            } => self.run_service(name, *condition, options, at),
             Command::ReleaseSubmit { submission } => self.submit_release(submission, at),
             Command::ReleaseStep { term, .. } if *term != at.term => Ok(CommandResult::Nothing),
             Command::ReleaseStep {

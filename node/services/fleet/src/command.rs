@@ -112,6 +112,13 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "service::is_default")]
         condition: PutCondition,
     },
+    /// Creates a one-off run of a service, with its task. Returns `CommandResult::Service`.
+    ServiceRun {
+        name: String,
+        condition: PutCondition,
+        #[serde(deserialize_with = "base::tolerant::read")]
+        options: Box<service::one_off::RunOptions>,
+    },
     /// Stores a release, and ends the one in progress. Refused if the stack has changed since the
     /// plan, or if any of its writes would be refused. Returns `CommandResult::Release`.
     ReleaseSubmit {
@@ -360,6 +367,7 @@ impl Command {
                 | Command::ServiceScale { .. }
                 | Command::ServiceRollBack { .. }
                 | Command::ServiceRemove { .. }
+                | Command::ServiceRun { .. }
                 | Command::ReleaseSubmit { .. }
                 | Command::StackControl { .. }
                 | Command::StackRemove { .. }

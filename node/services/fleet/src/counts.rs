@@ -19,9 +19,10 @@ pub fn count_tasks(fleet: &Fleet, service: &Service) -> TaskCounts {
     let tasks: Vec<&Task> = fleet.view.tasks.of_service(service.id).collect();
     let count = |holds: fn(&Task) -> bool| tasks.iter().filter(|task| holds(task)).count() as u64;
     TaskCounts {
-        desired: match service.current.spec.schedule {
-            Some(_) => count(Task::is_live),
-            None => count_desired(&fleet.view, service),
+        desired: if service.current.spec.is_occasional() {
+            count(Task::is_live)
+        } else {
+            count_desired(&fleet.view, service)
         },
         running: count(Task::is_available),
         // Sorting the tasks into their slots takes far longer than this.

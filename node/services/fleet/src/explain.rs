@@ -167,6 +167,9 @@ pub fn summary(
         lines.push("being removed: waiting for its tasks to stop".to_owned());
     }
     match &service.current.spec.schedule {
+        Some(schedule) if service.current.spec.time_zone().is_some() => {
+            lines.push(format!("runs on the schedule `{schedule}`"));
+        }
         Some(schedule) => lines.push(format!("runs on the schedule `{schedule}` (UTC)")),
         None => lines.extend(rollout(service)),
     }

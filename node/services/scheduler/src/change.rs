@@ -66,6 +66,8 @@ pub enum Change {
         /// The version that was current when this was decided. Ignored for any other.
         version: u64,
     },
+    /// Begins to remove the service of a one-off run.
+    EndRun { service: ServiceId },
     /// Deletes a service that is being removed and has no tasks left.
     DeleteService { service: ServiceId },
     /// Asks a worker to get ready for a version. Ignored if it was asked already.
@@ -121,6 +123,7 @@ impl Change {
             | Change::EndPreparation { .. }
             | Change::FailPreparation { .. }
             | Change::GiveUpReplicas { .. }
+            | Change::EndRun { .. }
             | Change::DeleteService { .. } => None,
         }
     }
@@ -171,6 +174,11 @@ impl ClusterView {
             }
             Change::RollBack { service, version } => {
                 self.with_version(service, version, |service| service.roll_back(now_ms))
+            }
+            Change::EndRun { service } => {
+                if let Some(service) = self.services.get_mut(&service) {
+                    service.removing |= service.current.spec.one_off.is_some();
+                }
             }
             Change::DeleteService { service } => {
                 self.services.remove(&service);
@@ -227,6 +235,7 @@ impl ClusterView {
             changed_ms: now_ms,
             reservations: spec.resources.reservations,
             volumes: spec.volumes_of(slot),
+            is_one_off: spec.one_off.is_some(),
             needs_lease: spec.lease,
             lease_ms: spec.failover.lease_ms,
             ports: spec.machine_ports(),

@@ -134,6 +134,7 @@ pub struct Requirements<'a> {
     service: ServiceId,
     global: bool,
     image: bool,
+    is_one_off: bool,
     /// Each with its text for a reason.
     constraints: Result<Vec<(Constraint, String)>, String>,
     copies_max: u32,
@@ -173,6 +174,7 @@ impl<'a> Requirements<'a> {
             service,
             global: spec.mode == Mode::Global,
             image: spec.image.is_some(),
+            is_one_off: spec.one_off.is_some(),
             constraints: constraints.map(|text| parse_constraint(text)).collect(),
             copies_max: spec.placement.replicas_per_node_max,
             reservations: spec.resources.reservations,
@@ -252,7 +254,7 @@ impl<'a> Requirements<'a> {
     ) -> Result<(), Reason> {
         self.has_secrets(view)?;
         for mount in self.volumes.iter().filter(|mount| !mount.per_replica) {
-            volume_fits(mount, view, usage, worker)?;
+            self.volume_fits(mount, view, usage, worker)?;
         }
         for Mount { volume, .. } in self.volumes.iter().filter(|mount| !mount.per_replica) {
             if let Some((home, other)) = usage.volume_groups.elsewhere(volume, worker.id) {
@@ -299,6 +301,24 @@ impl<'a> Requirements<'a> {
         Ok(())
     }
 
+    fn volume_fits(
+        &self,
+        mount: &Mount,
+        view: &ClusterView,
+        usage: &ClusterUsage,
+        worker: &Worker,
+    ) -> Result<(), Reason> {
+        volume_is_reachable(mount, view, usage, worker)?;
+
+        match usage.volume_holder(&mount.volume, mount.shared) {
+            Some(by) if !self.is_one_off => Err(Reason::VolumeInUse {
+                volume: mount.volume.clone(),
+                by,
+            }),
+            _ => Ok(()),
+        }
+    }
+
     /// A service whose constraints exclude the workers that have `path` means other files.
     fn path_fits(
         &self,
@@ -338,7 +358,7 @@ impl<'a> Requirements<'a> {
         }
         self.is_eligible(worker)?;
         for mount in self.volumes.iter().filter(|mount| mount.per_replica) {
-            volume_fits(&mount.of_slot(slot), view, usage, worker)?;
+            self.volume_fits(&mount.of_slot(slot), view, usage, worker)?;
         }
         self.has_capacity(view, usage, worker)
     }
@@ -353,7 +373,8 @@ fn parse_constraint(text: &str) -> Result<(Constraint, String), String> {
     Ok((rule, quoted))
 }
 
-fn volume_fits(
+/// Whether `worker` has the volume, or can get it.
+fn volume_is_reachable(
     mount: &Mount,
     view: &ClusterView,
     usage: &ClusterUsage,
@@ -386,13 +407,7 @@ fn volume_fits(
     }
     let place = usage.volume_worker(volume);
     let Some(place) = place.filter(|&place| place != worker.id) else {
-        return match usage.volume_holder(volume, mount.shared) {
-            Some(by) => Err(Reason::VolumeInUse {
-                volume: volume.clone(),
-                by,
-            }),
-            None => Ok(()),
-        };
+        return Ok(());
     };
     let there = view.workers.get(&place);
     let unavailable_reason = match there.map(|there| (there.status, there.availability)) {

@@ -65,6 +65,7 @@ pub(super) fn check_round(view: &ClusterView, context: &LeaderContext, changes: 
 /// Panics if `slot` must not get a task of `version` now.
 fn check_creation(context: &LeaderContext, service: &Service, slot: Slot<'_>, version: u64) {
     let spec = &service.current.spec;
+    assert!(spec.one_off.is_none(), "a one-off run is repeated");
     if spec.schedule.is_none() {
         let is_done = |last: &Task| last.version == version && is_job_done(service, last);
         assert!(
@@ -134,6 +135,7 @@ pub(super) fn check_assignment(view: &ClusterView, context: &LeaderContext, chan
         for used in others
             .iter()
             .filter(may_run)
+            .filter(|other| !other.is_one_off && !task.is_one_off)
             .flat_map(|other| &other.volumes)
         {
             let is_shared = used.shared && mount.shared;

@@ -23,6 +23,7 @@
 //! - `slots`: the slots of a service and the state of each
 //! - [`mod@reconcile`]: changes that follow from desired and observed state
 //! - `rollout`: planned replacement of tasks
+//! - `schedule` and [`one_off`]: jobs that run at certain times, or on request
 //! - `prepare`: no task stops before its replacement is ready to start
 //! - `standby`: spare copies of images
 //! - [`shutdown`]: tasks that leave a machine before it shuts down
@@ -129,6 +130,7 @@ pub mod filter;
 mod invariants;
 pub mod lookup;
 pub mod model;
+pub mod one_off;
 pub mod place;
 mod prepare;
 pub mod ramp;

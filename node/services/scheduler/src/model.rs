@@ -163,6 +163,9 @@ pub struct Task {
     pub reservations: Amounts,
     /// The assignment sets `replicated` to what each volume is.
     pub volumes: Vec<Mount>,
+    /// Whether it is a one-off run. That neither waits for the writer of a volume, nor blocks one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_one_off: bool,
     /// Whether it runs only while its worker has a lease.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_lease: bool,
@@ -438,6 +441,11 @@ impl Task {
     /// Whether it must run, has not ended and is not lost.
     pub fn is_live(&self) -> bool {
         self.desired == Desired::Run && !self.state.is_end() && self.lost_ms.is_none()
+    }
+
+    /// Whether it has neither ended nor been lost.
+    pub fn is_occupying(&self) -> bool {
+        !self.state.is_end() && self.lost_ms.is_none()
     }
 
     /// Whether it is live and its process runs.

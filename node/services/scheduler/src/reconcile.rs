@@ -184,6 +184,9 @@ impl<'a> Round<'a> {
             }
             return;
         }
+        if service.current.spec.one_off.is_some() {
+            return self.check_one_off(service, slots.values().flatten().next().copied());
+        }
         if !self.view.runs(service) {
             return;
         }

@@ -35,10 +35,13 @@ impl<'a> Round<'a> {
                 .iter()
                 .map(|task| task.changed_ms.max(task.lost_ms.unwrap_or(0)));
             let after_ms = ends.fold(service.rollout.started_ms, u64::max);
-            if schedule
-                .next_ms(after_ms)
-                .is_some_and(|at_ms| self.is_due(at_ms))
-            {
+            let next_ms = schedule.next_ms(after_ms);
+            if !next_ms.is_some_and(|at_ms| self.is_due(at_ms)) {
+                continue;
+            }
+            if self.view.is_run_by_hand(service) {
+                self.check_every_pass();
+            } else {
                 self.add_task(service, slot, version, 0);
             }
         }

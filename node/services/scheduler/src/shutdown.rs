@@ -69,7 +69,7 @@ pub(super) fn shutdown_ms(view: &ClusterView, task: &Task) -> Option<u64> {
 fn is_movable(view: &ClusterView, service: &Service, task: &Task) -> bool {
     let current = &*service.current.spec;
     let is_bound =
-        current.mode == Mode::Global || current.schedule.is_some() || has_placed_volume(view, task);
+        current.mode == Mode::Global || current.is_occasional() || has_placed_volume(view, task);
     if is_bound || !task.is_live() || task.restarting {
         return false;
     }

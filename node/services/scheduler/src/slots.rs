@@ -39,8 +39,7 @@ impl<'a> Slot<'a> {
 
     /// Number of tasks that have neither ended nor been lost.
     pub(super) fn count_occupying(&self) -> usize {
-        let standing = |task: &&&Task| !task.state.is_end() && task.lost_ms.is_none();
-        self.tasks.iter().filter(standing).count()
+        self.tasks.iter().filter(|task| task.is_occupying()).count()
     }
 
     /// The task that has not ended, or the one that ended last.

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Debug, Default)]
 pub struct ClusterUsage {
     by_worker: BTreeMap<WorkerId, WorkerUsage>,
-    /// Tasks that use each volume, and whether exclusively.
-    holders: BTreeMap<String, Vec<(TaskId, bool)>>,
+    /// Tasks that use each volume, and how.
+    holders: BTreeMap<String, Vec<(TaskId, VolumeUse)>>,
     /// The worker that holds each volume.
     volumes: BTreeMap<String, WorkerId>,
     /// Services that failed recently on a worker.
@@ -30,6 +30,14 @@ pub struct ClusterUsage {
     assignment_bytes: BTreeMap<WorkerId, u64>,
     /// Only the leader knows them.
     pub(super) volume_groups: VolumeGroups,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum VolumeUse {
+    Exclusive,
+    Shared,
+    /// It keeps the volume on its worker, but excludes nobody.
+    OneOff,
 }
 
 /// Usage of one worker.
@@ -163,7 +171,11 @@ impl ClusterUsage {
     /// The task that prevents another one from using `volume`.
     pub fn volume_holder(&self, volume: &str, shared: bool) -> Option<TaskId> {
         let mut holders = self.holders.get(volume)?.iter();
-        let in_the_way = holders.find(|&&(_, alone)| alone || !shared);
+        let in_the_way = holders.find(|(_, how)| match how {
+            VolumeUse::Exclusive => true,
+            VolumeUse::Shared => !shared,
+            VolumeUse::OneOff => false,
+        });
         in_the_way.map(|&(task, _)| task)
     }
 
@@ -246,7 +258,12 @@ impl ClusterUsage {
     fn add_volumes(&mut self, task: &Task) {
         for mount in &task.volumes {
             let holders = self.holders.entry(mount.volume.clone()).or_default();
-            holders.push((task.id, !mount.shared));
+            let how = match (task.is_one_off, mount.shared) {
+                (true, _) => VolumeUse::OneOff,
+                (false, true) => VolumeUse::Shared,
+                (false, false) => VolumeUse::Exclusive,
+            };
+            holders.push((task.id, how));
         }
     }
 }

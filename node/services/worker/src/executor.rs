@@ -5,6 +5,7 @@
 //! signal. It stores nothing that the worker needs after a restart; running tasks are found by the
 //! marker on their processes.
 
+use crate::container::helper;
 use crate::core::types::RunningAttempt;
 use crate::files::logs::{LogPage, LogQuery};
 use crate::files::secret_files::SecretFile;
@@ -15,6 +16,7 @@ use crate::process::permanent_error;
 use crate::task::types::{ExecutorError, ProcessHandle, Signal};
 use api_types::exec::{ExecInput, ExecInputWritten, ExecOutput, ExecRequest};
 use api_types::images::{NodeImages, Pruned};
+use api_types::logs::KeptLog;
 use base::error::{Code, Error};
 use base::types::TaskId;
 use rt::Instant;
@@ -213,6 +215,18 @@ pub trait Executor: Send + Sync {
         })
     }
 
+    /// Starts a session that copies files or forwards a connection, and returns its id.
+    fn start_helper(
+        &self,
+        _assignment: Arc<Assignment>,
+        _attempt: u32,
+        _request: helper::Request,
+    ) -> BoxFuture<'static, Result<u64, Error>> {
+        let error = Error::new(Code::Conflict, "the task does not run in a container");
+        let hint = "`cp` and `port-forward` need a service with an image";
+        Box::pin(async move { Err(error.hint(hint)) })
+    }
+
     /// Passes input to such a program.
     fn exec_input(&self, task: TaskId, exec: u64, _part: ExecInput) -> InputFuture {
         Box::pin(async move { Err(crate::process::exec::not_found(task, exec)) })
@@ -234,6 +248,11 @@ pub trait Executor: Send + Sync {
         handles: Vec<ProcessHandle>,
     ) -> BoxFuture<'static, std::io::Result<Vec<Option<Usage>>>> {
         Box::pin(async move { Ok(vec![None; handles.len()]) })
+    }
+
+    /// The logs that it keeps of deleted tasks.
+    fn kept_logs(&self) -> BoxFuture<'static, Vec<KeptLog>> {
+        Box::pin(async { Vec::new() })
     }
 
     /// Reads a part of a task's log. A permanent error means that this worker has no such log.

@@ -6,7 +6,7 @@
 
 use cli::context::InputStream;
 use std::fs::{self, File};
-use std::io::{self, BufWriter, PipeReader, Read, Write};
+use std::io::{self, BufWriter, PipeReader, PipeWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
@@ -19,9 +19,16 @@ struct Archive {
 }
 
 pub(crate) fn stream(dir: &str) -> io::Result<InputStream> {
-    let (pipe, output) = io::pipe()?;
     let dir = PathBuf::from(dir);
-    let write = move || write_archive(&dir, BufWriter::with_capacity(BUFFER_BYTES, output));
+    from_thread(move |output| write_archive(&dir, output))
+}
+
+/// Streams what `write` produces on a thread of its own.
+pub(crate) fn from_thread(
+    write: impl FnOnce(BufWriter<PipeWriter>) -> io::Result<()> + Send + 'static,
+) -> io::Result<InputStream> {
+    let (pipe, output) = io::pipe()?;
+    let write = move || write(BufWriter::with_capacity(BUFFER_BYTES, output));
 
     let writer = Some(std::thread::Builder::new().spawn(write)?);
     Ok(Box::new(Archive { pipe, writer }))
@@ -29,7 +36,9 @@ pub(crate) fn stream(dir: &str) -> io::Result<InputStream> {
 
 impl Read for Archive {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.pipe.read(buffer)?;
+        // Each read becomes a request, so it fills the buffer.
+        let length = buffer.len() as u64;
+        let count = io::copy(&mut (&self.pipe).take(length), &mut &mut *buffer)? as usize;
         if count == 0
             && let Some(writer) = self.writer.take()
         {

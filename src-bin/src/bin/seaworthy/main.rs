@@ -6,7 +6,8 @@
 //! cluster; [`start`], the start of a node; [`restore_env`] and [`drill`], restored clusters;
 //! [`site_drill`] and [`drill_copy`]; [`restart`]; [`witness`]; [`os`]; [`logs`]; [`profiles`];
 //! [`wal`]; [`shim`]; [`terminal`]; [`machine`], the commands `init` and `join`; [`data_mount`];
-//! [`volumes`], the processes of replicated volumes; [`allocator`]; [`archiver`].
+//! [`volumes`], the processes of replicated volumes; [`allocator`]; [`archiver`];
+//! [`helper`] and [`copy`], for `cp` and `port-forward`.
 //!
 //! Every command that a scenario can run is in the crate `cli`.
 #![expect(
@@ -16,6 +17,7 @@
 
 mod archiver;
 mod builder;
+mod copy;
 mod terminal;
 
 // The node. The macOS build is only a client.
@@ -33,6 +35,8 @@ mod dev_workers;
 mod drill;
 #[cfg(target_os = "linux")]
 mod drill_copy;
+#[cfg(target_os = "linux")]
+mod helper;
 #[cfg(target_os = "linux")]
 mod init;
 #[cfg(target_os = "linux")]
@@ -141,6 +145,8 @@ fn run(args: Vec<String>) -> io::Result<u8> {
     .printing_to_terminal(io::IsTerminal::is_terminal(&io::stdout()))
     .with_registries(Some(registry::images(None).map_err(io::Error::other)?))
     .with_archiver(archiver::stream)
+    .with_copier(copy::LOCAL)
+    .with_interrupts(|| Box::pin(catch_stop()))
     .with_builder(builder::export)
     .with_storage(Box::new(open_storage))
     .with_host(Box::new(|command| Box::pin(host(command))));
@@ -184,6 +190,21 @@ fn catch_interrupt() -> io::Result<impl Future<Output = u8>> {
             () = quit => 128 + 3,
         }
     })
+}
+
+/// Catches INT and TERM from now on. HUP still ends this process, and leaves the cluster alone.
+fn catch_stop() -> impl Future<Output = ()> {
+    let signals = [SignalKind::interrupt(), SignalKind::terminate()].map(signal);
+    async move {
+        let [Ok(mut interrupt), Ok(mut terminate)] = signals else {
+            return std::future::pending().await;
+        };
+        tokio::select! {
+            biased; // Both have the same effect.
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    }
 }
 
 /// The future ends with the signal. One that is ignored, as HUP is by `nohup`, stays ignored.

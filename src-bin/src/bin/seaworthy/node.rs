@@ -2,7 +2,7 @@
 //! processes.
 
 use crate::{
-    data_mount, dev, drill, has_command, init, machine, print_error, restore_env, runtime,
+    data_mount, dev, drill, has_command, helper, init, machine, print_error, restore_env, runtime,
     save_private, server, shim, site_drill, volume_image, volumes, wal, witness, worker, write,
 };
 use cli::HostCommand;
@@ -20,6 +20,7 @@ pub(crate) fn run_without_cli(args: &[String]) -> io::Result<Option<u8>> {
             1
         }
         [_, word, rest @ ..] if word == shim::RUN_SHIM => shim::run(rest)?,
+        [_, word, options] if word == helper::RUN_HELPER => helper::run(options).map(|()| 0)?,
         [_, word, dir] if word == data_mount::CHECK_MOUNT => {
             data_mount::check_for_unit(Path::new(dir)).map(|()| 0)?
         }

@@ -9,11 +9,13 @@ use rustix::fs::{Mode, fchmod};
 use rustix::io::{Errno, ioctl_fionbio};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use rustix::process::{Pid, WaitOptions, WaitStatus, getpid, set_child_subreaper, wait, waitpid};
+use rustix::termios::{Winsize, tcsetwinsize};
 use std::fs::{self, File};
 use std::io::{self, IoSliceMut, PipeWriter, Read, Write};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixListener;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::net::unix::pipe::Receiver;
@@ -28,6 +30,11 @@ const READ_BYTES: usize = 64 << 10;
 const LAST_READS_MAX: usize = 64;
 /// Pause before the next write to a terminal whose input is full.
 const INPUT_PAUSE: Duration = Duration::from_millis(10);
+/// Ctrl-U and Ctrl-D.
+const ERASE_LINE: u8 = 0x15;
+const END_OF_FILE: u8 = 0x04;
+/// Each Ctrl-D ends one shell.
+const NESTED_SHELLS_MAX: usize = 8;
 
 /// `arguments` are those after [`RUN_SHIM`]. Returns the exit code of the container.
 pub(crate) fn run(arguments: &[String]) -> io::Result<u8> {
@@ -85,7 +92,12 @@ async fn supervise(mut command: Command, options: &Options) -> io::Result<u8> {
         let terminal = receive_terminal(&console)?;
         let input = File::from(terminal.try_clone()?);
         out.source = receiver(terminal)?;
-        std::thread::Builder::new().spawn(move || copy_input(input))?;
+        if let Some(pipe) = options.resize_pipe.clone() {
+            let terminal = input.try_clone()?;
+            std::thread::Builder::new().spawn(move || follow_sizes(&pipe, &terminal))?;
+        }
+        let is_attached = options.is_attached;
+        std::thread::Builder::new().spawn(move || copy_input(input, is_attached))?;
     }
     let pid = fs::read_to_string(pid_file)?
         .trim()
@@ -139,12 +151,9 @@ async fn copy_until_exit(
 struct Stream {
     source: Receiver,
     is_open: bool,
-    sink: Sink,
-}
-
-enum Sink {
-    Log(LogWriter),
-    Own(File),
+    /// The shim's own stream, until a write to it fails. It comes before the log.
+    own: Option<File>,
+    log: Option<LogWriter>,
 }
 
 impl Stream {
@@ -152,26 +161,21 @@ impl Stream {
         let (reader, writer) = io::pipe()?;
         // Each user of the container may open `/dev/stdout`.
         fchmod(&writer, Mode::from_raw_mode(0o666))?;
-        let sink = match (&options.logs, name) {
-            (Some((dir, limits)), _) => {
-                Sink::Log(LogWriter::new(dir.join(name.file_name()), *limits))
-            }
-            (None, LogStream::Stdout) => {
-                Sink::Own(io::stdout().as_fd().try_clone_to_owned()?.into())
-            }
-            (None, LogStream::Stderr) => {
-                Sink::Own(io::stderr().as_fd().try_clone_to_owned()?.into())
-            }
+
+        let logs = options.logs.as_ref();
+        let log = logs.map(|(dir, limits)| LogWriter::new(dir.join(name.file_name()), *limits));
+        let own = match name {
+            _ if log.is_some() && !options.is_attached => None,
+            LogStream::Stdout => Some(io::stdout().as_fd().try_clone_to_owned()?),
+            LogStream::Stderr => Some(io::stderr().as_fd().try_clone_to_owned()?),
         };
-        let (source, is_open) = (receiver(reader.into())?, true);
-        Ok((
-            Stream {
-                source,
-                is_open,
-                sink,
-            },
-            writer,
-        ))
+        let stream = Stream {
+            source: receiver(reader.into())?,
+            is_open: true,
+            own: own.map(File::from),
+            log,
+        };
+        Ok((stream, writer))
     }
 
     fn copy(&mut self, buffer: &mut [u8]) {
@@ -196,11 +200,11 @@ impl Stream {
 
     /// With a full disk the output is lost, but the container goes on.
     fn write(&mut self, bytes: &[u8]) {
-        let wall_us = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
-        drop(match &mut self.sink {
-            Sink::Log(log) => log.write(bytes, wall_us),
-            Sink::Own(file) => file.write_all(bytes),
-        });
+        self.own.take_if(|file| file.write_all(bytes).is_err());
+        if let Some(log) = self.log.as_mut().filter(|_| self.own.is_none()) {
+            let wall_us = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
+            drop(log.write(bytes, wall_us));
+        }
     }
 }
 
@@ -228,17 +232,46 @@ fn receive_terminal(console: &UnixListener) -> io::Result<OwnedFd> {
     terminal.ok_or_else(|| io::Error::other("the container runtime did not send a terminal"))
 }
 
-fn copy_input(mut terminal: File) -> io::Result<()> {
+fn follow_sizes(pipe: &Path, terminal: &File) -> io::Result<()> {
+    let mut pipe = File::open(pipe)?;
+    let mut record = [0; 4];
+    loop {
+        pipe.read_exact(&mut record)?;
+        let size = Winsize {
+            ws_row: u16::from_be_bytes([record[0], record[1]]),
+            ws_col: u16::from_be_bytes([record[2], record[3]]),
+            ws_xpixel: 0,
+            ws_ypixel: 0,
+        };
+        tcsetwinsize(terminal, size)?;
+    }
+}
+
+fn copy_input(mut terminal: File, is_attached: bool) -> io::Result<()> {
     let mut buffer = [0; 4096];
     while let length @ 1.. = io::stdin().read(&mut buffer)? {
-        let mut rest = &buffer[..length];
-        while !rest.is_empty() {
-            match terminal.write(rest) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    std::thread::sleep(INPUT_PAUSE)
-                }
-                written => rest = &rest[written?..],
+        write_input(&mut terminal, &buffer[..length])?;
+    }
+
+    // The client of a run has left. A shell must end, but a migration must go on. A half-typed
+    // line is erased first, because it would be executed.
+    if is_attached {
+        write_input(&mut terminal, &[ERASE_LINE])?;
+        for _ in 0..NESTED_SHELLS_MAX {
+            write_input(&mut terminal, &[END_OF_FILE])?;
+            std::thread::sleep(Duration::from_secs(1));
+        }
+    }
+    Ok(())
+}
+
+fn write_input(terminal: &mut File, mut rest: &[u8]) -> io::Result<()> {
+    while !rest.is_empty() {
+        match terminal.write(rest) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                std::thread::sleep(INPUT_PAUSE)
             }
+            written => rest = &rest[written?..],
         }
     }
     Ok(())

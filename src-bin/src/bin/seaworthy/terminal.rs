@@ -15,13 +15,14 @@ impl Drop for Restore {
 
 /// Makes the terminal pass each key on as it is, also ^C.
 pub(crate) fn raw() -> io::Result<Terminal> {
-    let (mut settings, size) = (tcgetattr(stdin())?, tcgetwinsize(stdin())?);
+    let mut settings = tcgetattr(stdin())?;
     let restore = Box::new(Restore(settings.clone()));
     settings.make_raw();
     tcsetattr(stdin(), OptionalActions::Now, &settings)?;
-    Ok(Terminal {
-        rows: size.ws_row,
-        columns: size.ws_col,
-        restore,
-    })
+    Ok(Terminal { size, restore })
+}
+
+fn size() -> Option<(u16, u16)> {
+    let size = tcgetwinsize(stdin()).ok()?;
+    Some((size.ws_row, size.ws_col))
 }

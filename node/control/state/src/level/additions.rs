@@ -29,6 +29,29 @@ pub const ADDITIONS: &[Addition] = &[
         usage: Usage::Spec(|spec| spec.serve_unhealthy),
     },
     Addition {
+        name: "service Spec::one_off",
+        level: V0_3,
+        usage: Usage::Spec(|spec| spec.one_off.is_some()),
+    },
+    Addition {
+        name: "service Spec::schedule with a time zone",
+        level: V0_3,
+        usage: Usage::Spec(|spec| spec.time_zone().is_some()),
+    },
+    Addition {
+        name: "fleet Command::ServiceRun",
+        level: V0_3,
+        usage: Usage::Cluster(|command| matches!(command, Fleet(FleetCommand::ServiceRun { .. }))),
+    },
+    Addition {
+        name: "scheduler Change::EndRun",
+        level: V0_3,
+        usage: Usage::Cluster(|command| {
+            let is_end = |change| matches!(change, &scheduler::Change::EndRun { .. });
+            matches!(command, Fleet(FleetCommand::Plan { changes, .. }) if changes.iter().any(is_end))
+        }),
+    },
+    Addition {
         name: "fleet Command::ReleaseSubmit",
         level: V0_3,
         usage: Usage::Cluster(|command| {

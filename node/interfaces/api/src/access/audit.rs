@@ -176,6 +176,8 @@ pub(crate) fn kind_of(route: &Route) -> Option<&'static str> {
         Id::StartKeyImport => "import.started",
         Id::CancelKeyImport => "import.cancelled",
         Id::StartExec => "exec.started",
+        Id::StartConnection => "exec.connected",
+        Id::StartCopy => "exec.copied",
         Id::TestWebhook => "webhook.tested",
         Id::ResetGroup => "group.reset",
         Id::DeleteGroup => "group.removed",
@@ -190,6 +192,8 @@ fn has_public_body(route: &Route) -> bool {
     matches!(
         route.id,
         Id::AddMember
+            | Id::StartConnection
+            | Id::StartCopy
             | Id::RunbookRemoveMember
             | Id::TransferLeadership
             | Id::UpgradeCluster

@@ -411,9 +411,15 @@ fn check_extra_permission(
             target.map_or(Ok(()), |spec| check_new_spec(&objects, spec))
         }
         ExtraPermission::Exec => {
-            let task = cluster.fleet.view.tasks.get(&call.required(&TASK));
-            let spec = task.and_then(|task| cluster.fleet.specs.get(&(task.service, task.version)));
-            // A task that this node does not know yet may be any task.
+            let fleet = &cluster.fleet;
+            let spec = if call.route.has(&TASK.info) {
+                let task = fleet.view.tasks.get(&call.required(&TASK));
+                task.and_then(|task| fleet.specs.get(&(task.service, task.version)))
+            } else {
+                let service = fleet.service(&call.required(&SERVICE));
+                service.map(|service| &service.current.spec)
+            };
+            // A task or service that this node does not know yet may be any.
             let Some(spec) = spec else {
                 return check_all_permissions(caller);
             };

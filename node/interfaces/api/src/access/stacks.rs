@@ -111,11 +111,13 @@ impl<'a> StackAccess<'a> {
                 let stack = call.required(&STACK);
                 return self.check_role(role, kind, Some(&stack), &format!("{stack}-"));
             }
-            // The handler filters the list with `Visibility`.
-            Id::ListStacks if self.caller.grants.has_role_in_some_stack(role, kind) => {
+            // These handlers filter with `Visibility`.
+            Id::ListStacks | Id::ShowKeptLog
+                if self.caller.grants.has_role_in_some_stack(role, kind) =>
+            {
                 return Ok(());
             }
-            Id::ListStacks => return self.check_role(role, kind, None, ""),
+            Id::ListStacks | Id::ShowKeptLog => return self.check_role(role, kind, None, ""),
             _ => {}
         }
         if call.route.has(&NAME_PREFIX.info) {

@@ -415,7 +415,7 @@ impl Standing {
             && tasks.any(|task| task.is_available() && !task.worker.is_some_and(is_silent));
         let is_wanted = !service.removing
             && !fleet.view.is_suspended
-            && service.current.spec.schedule.is_none()
+            && !service.current.spec.is_occasional()
             && counts.completed < counts.desired;
         let is_without_tasks = is_wanted && !serves;
         Standing {
@@ -435,7 +435,9 @@ impl Standing {
             };
             return Some(Kind::ServiceDown.of(name, message));
         }
-        let lacks = !service.removing && counts.running + counts.completed < counts.desired;
+        let lacks = !service.removing
+            && service.current.spec.one_off.is_none()
+            && counts.running + counts.completed < counts.desired;
         lacks.then(|| Kind::TasksMissing.of(name, format!("service {name} has {}", tasks())))
     }
 }

@@ -113,9 +113,7 @@ fn of_task(
 ) -> Option<HealthCondition> {
     let service = fleet.view.services.get(&task.service)?;
     let spec = &service.current.spec;
-    if service.removing
-        || spec.schedule.is_some()
-        || !(task.is_live() || task.state == State::Failed)
+    if service.removing || spec.is_occasional() || !(task.is_live() || task.state == State::Failed)
     {
         return None;
     }

@@ -84,7 +84,11 @@ pub(crate) fn is_low(route: &Route) -> bool {
         || matches!(route.id, Id::PredictFaults | Id::ShowRisks)
         || matches!(
             route.id,
-            Id::ShowTaskLogs | Id::ShowUsage | Id::ShowNodesUsage | Id::ShowImages
+            Id::ShowTaskLogs
+                | Id::ShowKeptLog
+                | Id::ShowUsage
+                | Id::ShowNodesUsage
+                | Id::ShowImages
         )
         || matches!(route.id, Id::ShowTraffic | Id::ShowServiceTraffic)
 }

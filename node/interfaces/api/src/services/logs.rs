@@ -5,12 +5,12 @@ use crate::server::request::ApiRequest;
 use crate::services::find_task;
 use crate::workers::nodes;
 use access::AuthMode;
-use api_types::Call;
 use api_types::logs::LogsAnswer;
 use api_types::nodes::WorkerTasksAnswer;
 use api_types::operations::{ListTasks, ShowTaskLogs};
 use api_types::params::{NODE, SINCE_MS_AGO, SINCE_OFFSET, STREAM, TAIL, TASK, TIMESTAMPS};
 use api_types::text::to_text;
+use api_types::{Call, Operation};
 use base::error::{Code, Error};
 use base::types::{ClusterId, TaskId, WorkerId};
 use bytes::Bytes;
@@ -93,9 +93,20 @@ pub(crate) async fn logs(call: ApiRequest) -> Result<LogsAnswer, Error> {
         let message = format!("the output of task {id} is gone: its node {node} was removed");
         return Err(Error::new(Code::NotFound, message));
     }
-    let request = target(&call, id).into();
-    let page = ask(&call.api, fleet, worker, request, Clusters::Own).await?;
-    answer(id, node, page)
+    let target = with_log_query(&call, Call::<ShowTaskLogs>::new().with(&TASK, id));
+    read_page(&call.api, fleet, worker, id, target).await
+}
+
+/// Reads a page of the log of `task`. `target` is the path and query on its worker.
+pub(super) async fn read_page(
+    api: &Api,
+    fleet: &Fleet,
+    worker: WorkerId,
+    task: TaskId,
+    target: String,
+) -> Result<LogsAnswer, Error> {
+    let page = ask(api, fleet, worker, target.into(), Clusters::Own).await?;
+    answer(task, fleet.view.worker_name(worker), page)
 }
 
 pub(crate) async fn worker_tasks(call: ApiRequest) -> Result<WorkerTasksAnswer, Error> {
@@ -169,9 +180,8 @@ fn address_of(fleet: &Fleet, worker: WorkerId) -> &str {
 }
 
 /// Path and query for the worker, which has the same route. Only known parameters are copied.
-fn target(call: &ApiRequest, id: TaskId) -> String {
-    let request = Call::<ShowTaskLogs>::new()
-        .with(&TASK, id)
+pub(super) fn with_log_query<O: Operation>(call: &ApiRequest, request: Call<O>) -> String {
+    let request = request
         .with(&STREAM, call.get(&STREAM).unwrap_or_default())
         .with_some(&TIMESTAMPS, call.get(&TIMESTAMPS))
         .with_some(&TAIL, call.get(&TAIL))

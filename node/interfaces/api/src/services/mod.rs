@@ -6,6 +6,7 @@ pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod explain;
 pub(crate) mod fleet_stream;
+pub(crate) mod kept_logs;
 pub(crate) mod logs;
 pub(crate) mod plan;
 pub(crate) mod responses;
@@ -91,7 +92,32 @@ pub(crate) async fn scale(
     body: ScaleRequest,
 ) -> Result<Reply<ServiceWritten>, Error> {
     let replicas = body.replicas;
+    let name = call.required(&SERVICE);
+    if let Some(service) = call.api.handle.cluster().fleet.service(&name) {
+        check_scalable(&service.current.spec, replicas)?;
+    }
     change_service(call, |name| Command::ServiceScale { name, replicas }).await
+}
+
+/// More replicas would wait forever for a volume that only one task may use.
+fn check_scalable(spec: &Spec, replicas: u32) -> Result<(), Error> {
+    let mut mounts = spec.volumes.iter();
+    let exclusive = mounts.find(|mount| !mount.shared && !mount.per_replica);
+    let Some(mount) = exclusive.filter(|_| replicas > spec.replicas.max(1)) else {
+        return Ok(());
+    };
+
+    let message = format!(
+        "service {} cannot have {replicas} replicas: volume {} has a single writer",
+        spec.name, mount.volume
+    );
+    let hint = match spec.stack {
+        Some(_) => {
+            "if several tasks may write to it, set `deploy.replicas` in the file, and apply it"
+        }
+        None => "if several tasks may write to it, update the service with `shared = true`",
+    };
+    Err(Error::new(Code::Conflict, message).hint(hint))
 }
 
 pub(crate) async fn roll_back(call: ApiRequest) -> Result<Reply<ServiceWritten>, Error> {
@@ -201,7 +227,7 @@ async fn write_service(
 /// The checks that the state machine cannot make, because they need the addresses of the members.
 fn check_command(call: &ApiRequest, command: &Command) -> Result<(), Error> {
     if let Command::ServiceCreate { spec } | Command::ServicePut { spec, .. } = command {
-        crate::access::reserved_ports::check_free(spec, &call.api)?;
+        check_on_manager(spec, &call.api)?;
     }
     if let Command::ServiceRollBack { name } = command {
         let cluster = call.api.handle.cluster();
@@ -214,6 +240,13 @@ fn check_command(call: &ApiRequest, command: &Command) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+/// The checks of a specification whose result may differ between managers.
+pub(crate) fn check_on_manager(spec: &Spec, api: &crate::Api) -> Result<(), Error> {
+    let unknown = |why| invalid(format!("the schedule of service {}: {why}", spec.name));
+    spec.check_time_zone().map_err(unknown)?;
+    crate::access::reserved_ports::check_free(spec, api)
 }
 
 /// The result does not belong to this command, which is a bug. The command was applied.

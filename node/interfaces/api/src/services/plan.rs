@@ -29,7 +29,7 @@ pub(crate) async fn permit(call: &ApiRequest) -> Result<OwnedSemaphorePermit, Er
 pub(crate) async fn plan(call: ApiRequest, spec: Spec) -> Result<PlanAnswer, Error> {
     let _permit = permit(&call).await?;
     let (cluster, fresh) = call.cluster().await?;
-    crate::access::reserved_ports::check_free(&spec, &call.api)?;
+    crate::services::check_on_manager(&spec, &call.api)?;
     let now_ms = call.api.clock.wall_ms().max(cluster.newest_ms());
     let mut forecast = DryRun::new(&cluster, spec, now_ms)?;
     drop(cluster);

@@ -32,7 +32,7 @@ pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
         u64::try_from(found).unwrap_or(u64::MAX)
     };
     let right = |task: &Task| task.version == current.template_version;
-    let is_scheduled = current.spec.schedule.is_some();
+    let is_occasional = current.spec.is_occasional();
     let counts = count_tasks(fleet, service);
     let updated = count(&|task| task.is_available() && right(task));
     let unfinished = count(&|task| !task.state.is_end() && !task.is_lost());
@@ -41,7 +41,7 @@ pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
         unfinished == 0
     } else {
         let has_all_tasks = updated == unfinished && updated + counts.completed == counts.desired;
-        !rollout.is_moving() && rollout.phase != Phase::Paused && (is_scheduled || has_all_tasks)
+        !rollout.is_moving() && rollout.phase != Phase::Paused && (is_occasional || has_all_tasks)
     };
 
     ServiceInfo {

@@ -43,6 +43,7 @@ pub(crate) async fn load_sample_fleet(world: &TestServer) {
         cluster.access.api_keys.insert(key.id.clone(), key);
     });
     world.tasks.spawn(async move {
+        const SESSIONS: [&str; 3] = ["/exec ", "/connect ", "/copy "];
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut part = [0; 4096];
             let count = stream.read(&mut part).await.unwrap_or(0);
@@ -53,7 +54,12 @@ pub(crate) async fn load_sample_fleet(world: &TestServer) {
                     r#"{"restarting":true}"#.to_owned()
                 }
                 files if files.starts_with("POST /v1/volumes ") => "{\"offset\":3}\n".to_owned(),
-                start if start.contains("/exec ") => r#"{"exec":1}"#.to_owned(),
+                logs if logs.starts_with("GET /v1/logs HTTP") => {
+                    r#"[{"task":7,"service":"web","slot":1}]"#.to_owned()
+                }
+                start if SESSIONS.iter().any(|path| start.contains(path)) => {
+                    r#"{"exec":1}"#.to_owned()
+                }
                 input if input.starts_with("POST /v1/tasks/") => {
                     r#"{"offset":0,"closed":false}"#.to_owned()
                 }

@@ -100,7 +100,7 @@ fn stamps(fleet: &Fleet) -> impl Iterator<Item = (&'static str, &str, u64)> {
         .view
         .services
         .values()
-        .filter(|service| !service.removing);
+        .filter(|service| !service.removing && service.current.spec.one_off.is_none());
     let services = services.map(|service| {
         let stamp = record_hash(
             &service.id.0.to_le_bytes(),

@@ -4,7 +4,7 @@
 mod tests;
 
 use crate::access::stacks::Visibility;
-use crate::access::{self, caller, reserved_ports};
+use crate::access::{self, caller};
 use crate::server::lists::page;
 use crate::server::request::{ApiRequest, invalid};
 use crate::services::check::check_writable;
@@ -148,7 +148,7 @@ async fn submit(
         submission.user = Some(caller::user(call)).filter(|user| !user.is_empty());
         access::check_release(call, &cluster, &mut submission, new_secrets)?;
         for service in submission.written() {
-            reserved_ports::check_free(&service.spec, &call.api)?;
+            crate::services::check_on_manager(&service.spec, &call.api)?;
         }
 
         let mut response = ReleaseSubmitted {

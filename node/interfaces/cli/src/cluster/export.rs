@@ -54,6 +54,7 @@ pub(crate) async fn run(remote: &Remote, context: &Context) -> Result<CommandOut
         .filter_map(|ip| ip.holder)
         .find(|name| has_worker(&blueprint, name));
     let mut services = remote.list(Call::<ListServices>::new()).await?.0.services;
+    services.retain(|service| service.spec.one_off.is_none());
     for volume in remote.list(Call::<ListVolumes>::new()).await?.0.volumes {
         // A conversion changes the volume, but not the services that mount it.
         for mount in services.iter_mut().flat_map(|info| &mut info.spec.volumes) {

@@ -80,6 +80,12 @@ list. The update fails if somebody else changes the service at the same time.")]
     },
     /// Run a command in a running task
     Exec(crate::services::args::Exec),
+    /// Run a one-off command with the image, variables and volumes of a service
+    Run(Run),
+    /// Copy files between this machine and a running container
+    Cp(Cp),
+    /// Forward local ports to a running container
+    PortForward(PortForward),
     /// Move tasks, one at a time, until they are spread evenly
     Rebalance {
         /// Name of the service
@@ -106,7 +112,8 @@ Examples:
   seaworthy service logs 17 --tail 20 --stream stderr
   seaworthy service logs web --since 10m
 
-With several tasks, each line starts with service, slot and node.")]
+With several tasks, each line starts with service, slot and node. Workers keep the logs of deleted
+tasks and removed services for up to 7 days.")]
     Logs(Logs),
     /// Show traffic, latency and error budgets, or stop and resume the traffic to a service
     Traffic(crate::traffic::args::Traffic),
@@ -135,7 +142,7 @@ With several tasks, each line starts with service, slot and node.")]
     },
 }
 
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct Logs {
     /// Service, stack, service slot (web.1) or task ID
     #[arg(value_name = "NAME|NAME.SLOT|TASK")]
@@ -159,7 +166,7 @@ pub struct Logs {
     #[arg(long, value_name = "STREAM", value_parser = ["stdout", "stderr"])]
     #[arg(hide_possible_values = true)]
     pub stream: Option<String>,
-    /// Include terminated tasks
+    /// Include terminated and deleted tasks
     #[arg(long, short)]
     pub all: bool,
 }
@@ -343,7 +350,128 @@ pub struct Exec {
     /// Run in all running tasks of the service; each line starts with service, slot and node
     #[arg(long, short)]
     pub all: bool,
+    /// Run as this user, by name or ID; requires a container
+    #[arg(long, short, value_name = "USER[:GROUP]")]
+    pub user: Option<String>,
     /// Command and arguments
-    #[arg(last = true, required = true, value_name = "COMMAND")]
+    #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND")]
     pub command: Vec<String>,
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  seaworthy run web -- ./manage.py migrate
+  seaworthy run --entrypoint sh web
+  seaworthy run db -- pg_dump -h db -U postgres > dump.sql
+  seaworthy run nightly-report
+
+The command runs in a new task, also if the service has none. It gets standard input, and its exit
+code is passed through. Without a command, that of the service runs, which starts a scheduled job
+now. The task gets no traffic, and is never restarted.
+
+Ctrl-C stops the command. If the connection is lost, it continues, and its output goes to its log.")]
+pub struct Run {
+    /// Service, or service slot (db.2) if each replica has its own volume
+    #[arg(value_name = "NAME|NAME.SLOT")]
+    pub name: String,
+    /// Print the name of the run and return; the output goes to its log
+    #[arg(long, short)]
+    pub detach: bool,
+    /// Replace the image's entrypoint
+    #[arg(long, value_name = "PROGRAM")]
+    pub entrypoint: Option<String>,
+    /// Set an environment variable; without a value, pass on this shell's
+    #[arg(long, short, value_name = "NAME[=VALUE]")]
+    pub env: Vec<String>,
+    /// Run as this user, by name or ID
+    #[arg(long, short, value_name = "USER[:GROUP]")]
+    pub user: Option<String>,
+    /// Working directory
+    #[arg(long, short, value_name = "DIR")]
+    pub workdir: Option<String>,
+    /// Allocate a pseudo-TTY [default: if standard input and output are terminals]
+    #[arg(long, short, conflicts_with_all = ["no_tty", "detach"])]
+    pub tty: bool,
+    /// Do not allocate a pseudo-TTY
+    #[arg(long, short = 'T')]
+    pub no_tty: bool,
+    #[command(flatten)]
+    pub defaults: RunDefaults,
+    /// Command and arguments [default: those of the service]
+    #[arg(trailing_var_arg = true, value_name = "COMMAND")]
+    pub command: Vec<String>,
+}
+
+/// Flags of `docker compose run` for what every run does here.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct RunDefaults {
+    /// Remove the run after its end
+    #[arg(long, hide = true)]
+    rm: bool,
+    /// Start no other services
+    #[arg(long, hide = true)]
+    no_deps: bool,
+    /// Pass standard input to the command
+    #[arg(long, short, hide = true)]
+    interactive: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  seaworthy cp web:/app/uploads/report.pdf .
+  seaworthy cp ./fixtures/. web.2:/app/uploads
+  seaworthy cp db:/backups - | gzip > backups.tar.gz
+
+Paths work as in `docker cp`: an existing directory receives the copy, DIR/. means the contents of
+DIR, and - is a tar archive on standard input or output. The image needs no tools.")]
+pub struct Cp {
+    /// Local path, or SERVICE:PATH
+    pub source: String,
+    /// SERVICE:PATH, or local path
+    pub destination: String,
+    /// Keep the owners of the files [default: the task's user, or you]
+    #[arg(long, short)]
+    pub archive: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  seaworthy port-forward db 5432
+  seaworthy port-forward web.2 8080:80 :9090
+
+It also reaches servers that listen only on the container's localhost. Each connection goes to a
+task that is running at that time. The command runs until it is interrupted.")]
+pub struct PortForward {
+    /// Service (its first running task), service slot (web.1) or task ID
+    #[arg(value_name = "NAME|NAME.SLOT|TASK")]
+    pub name: String,
+    /// TCP port of the container, and the local port if it differs; :PORT takes any free one
+    #[arg(required = true, value_name = "[LOCAL:]PORT", value_parser = port_pair)]
+    pub ports: Vec<PortPair>,
+    /// Local address to listen on
+    #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
+    pub address: std::net::IpAddr,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct PortPair {
+    /// Zero: any free one.
+    pub local: u16,
+    pub port: u16,
+}
+
+fn port_pair(text: &str) -> Result<PortPair, &'static str> {
+    let (local, port) = text.split_once(':').unwrap_or((text, text));
+    let local = if local.is_empty() {
+        Ok(0)
+    } else {
+        local.parse()
+    };
+    match (local, port.parse()) {
+        (Ok(local), Ok(port @ 1..)) => Ok(PortPair { local, port }),
+        _ => Err("use PORT or LOCAL:PORT, such as 5432 or 8080:80"),
+    }
 }

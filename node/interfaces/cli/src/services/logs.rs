@@ -2,14 +2,15 @@
 
 use crate::args::to_millis;
 use crate::services::args::Logs;
-use crate::services::silent_workers::SilentWorkers;
+use crate::services::silent_workers::{SilentWorkers, TIMEOUT_MIN};
 use crate::{Context, Error, Exit, Output, stacks, table};
-use api_types::Call;
-use api_types::logs::OutputStream;
-use api_types::logs::PAGE_BYTES_MAX;
-use api_types::operations::{ListServiceTasks, ShowTask, ShowTaskLogs};
-use api_types::params::{SERVICE, SINCE_MS_AGO, SINCE_OFFSET, STREAM, TAIL, TASK, TIMESTAMPS};
+use api_types::logs::{KeptLog, KeptLogsResponse, OutputStream, PAGE_BYTES_MAX};
+use api_types::operations::{ListKeptLogs, ListServiceTasks, ShowKeptLog, ShowTask, ShowTaskLogs};
+use api_types::params::{
+    NAME_PREFIX, NODE, OF_TASK, SERVICE, SINCE_MS_AGO, SINCE_OFFSET, STREAM, TAIL, TASK, TIMESTAMPS,
+};
 use api_types::services::TaskInfo;
+use api_types::{Call, Operation};
 use base::error;
 use base::error::Code;
 use base::types::TaskId;
@@ -40,9 +41,10 @@ pub(crate) async fn run(
         errors: BTreeMap::new(),
         lines: Vec::new(),
         silent: SilentWorkers::default(),
+        kept: None,
     };
     loop {
-        let tasks = reading.tasks().await?;
+        let tasks = reading.sources().await?;
         let many = tasks.len() > 1;
         let (mut has_changes, mut any_read) = (false, false);
         let mut failed = Vec::new();
@@ -61,7 +63,8 @@ pub(crate) async fn run(
             failed.extend(failure.map(|error| (task, error)));
         }
         reading.print()?;
-        if !options.follow {
+        let is_complete = !tasks.is_empty() && tasks.iter().all(|task| task.is_kept);
+        if !options.follow || is_complete && !options.all {
             return reading.report_failed(failed, any_read);
         }
         if !has_changes {
@@ -150,9 +153,114 @@ struct LogReader<'a> {
     /// Tasks whose output could not be read, and why; each error is printed once.
     errors: BTreeMap<TaskId, String>,
     silent: SilentWorkers,
+    /// The logs of deleted tasks, once they were listed.
+    kept: Option<Vec<Source>>,
+}
+
+/// A task whose log is read.
+#[derive(Clone)]
+pub(super) struct Source {
+    id: TaskId,
+    service: String,
+    slot: u64,
+    pub(super) node: Option<String>,
+    /// Whether the managers miss its worker.
+    pub(super) is_node_silent: bool,
+    /// Whether the task was deleted.
+    is_kept: bool,
+}
+
+impl From<TaskInfo> for Source {
+    fn from(task: TaskInfo) -> Self {
+        Source {
+            id: task.id,
+            is_node_silent: task.lost_ms.or(task.node_last_seen_ms_ago).is_some(),
+            service: task.service,
+            slot: task.slot,
+            node: task.node,
+            is_kept: false,
+        }
+    }
+}
+
+impl From<KeptLog> for Source {
+    fn from(log: KeptLog) -> Self {
+        Source {
+            id: log.task,
+            service: log.service,
+            slot: log.slot,
+            node: Some(log.node),
+            is_node_silent: false,
+            is_kept: true,
+        }
+    }
 }
 
 impl LogReader<'_> {
+    /// The selected tasks. Deleted ones count with `--all`, and if there are no others.
+    async fn sources(&mut self) -> Result<Vec<Source>, Error> {
+        let tasks = self.tasks().await;
+        let is_missing = match &tasks {
+            Ok(_) => false,
+            Err(Error::Remote(error)) => matches!(error.code, Code::NotFound | Code::Forbidden),
+            Err(_) => true,
+        };
+        let is_first_round = self.next.is_empty();
+        if self.kept.is_none() && is_first_round && (is_missing || self.options.all) {
+            self.kept = Some(self.kept_logs().await);
+        }
+
+        // Their logs do not grow, so `--follow` reads them once.
+        let mut sources = self.kept.as_mut().map(std::mem::take).unwrap_or_default();
+        match tasks {
+            Ok(tasks) => sources.extend(tasks.into_iter().map(Source::from)),
+            Err(_) if is_missing && !sources.is_empty() => {}
+            Err(error) => return Err(error),
+        }
+        Ok(sources)
+    }
+
+    /// The selected logs of deleted tasks: the last one of each slot, or all.
+    async fn kept_logs(&self) -> Vec<Source> {
+        let name = &self.options.name;
+        let task = name.parse().ok().filter(|_| !self.options.is_stack);
+        let (service, slot) = match name_and_slot(name) {
+            Some((service, slot)) => (service, Some(slot)),
+            None => (name.as_str(), None),
+        };
+        let call = match task {
+            Some(id) => Call::<ListKeptLogs>::new().with(&OF_TASK, TaskId(id)),
+            None => Call::new().with(&NAME_PREFIX, service),
+        };
+
+        // The error about the name is more useful than one of this request.
+        let mut remote = self.remote.clone();
+        remote.timeout = remote.timeout.max(TIMEOUT_MIN);
+        let Ok((KeptLogsResponse { mut logs, errors }, _)) = remote.call(call).await else {
+            return Vec::new();
+        };
+        logs.retain(|log| {
+            let is_named = log.service == service && !self.options.is_stack
+                || log.stack.as_deref() == Some(service);
+            task.is_some() || is_named && slot.is_none_or(|slot| slot == log.slot)
+        });
+        for error in errors
+            .iter()
+            .filter(|_| self.options.all || !logs.is_empty())
+        {
+            let note = format!("warning: logs of deleted tasks may be missing: {error}");
+            self.context.note(&note);
+        }
+
+        if !self.options.all {
+            let by_slot = logs
+                .into_iter()
+                .map(|log| ((log.service.clone(), log.slot), log));
+            logs = BTreeMap::from_iter(by_slot).into_values().collect();
+        }
+        logs.into_iter().map(Source::from).collect()
+    }
+
     /// The selected tasks: one task, or those of a service or slot that have a node.
     async fn tasks(&self) -> Result<Vec<TaskInfo>, Error> {
         let name = &self.options.name;
@@ -196,7 +304,7 @@ impl LogReader<'_> {
     /// there was new output.
     async fn read_stream(
         &mut self,
-        task: &TaskInfo,
+        task: &Source,
         stream: &'static str,
         many: bool,
     ) -> Result<bool, Error> {
@@ -220,26 +328,21 @@ impl LogReader<'_> {
     /// Reads the next page of a stream and adds its complete lines. Returns its size in bytes.
     async fn read_page(
         &mut self,
-        task: &TaskInfo,
+        task: &Source,
         stream: &'static str,
         many: bool,
     ) -> Result<u64, Error> {
         let key = (task.id, stream);
-        let name = match stream {
-            "stderr" => OutputStream::Stderr,
-            _ => OutputStream::Stdout,
+        let read = if task.is_kept {
+            let node = task.node.clone().unwrap_or_default();
+            let call = Call::<ShowKeptLog>::new().with(&NODE, node);
+            let call = self.page_request(call, task, stream);
+            self.silent.read(task, call, self.remote).await
+        } else {
+            let call = self.page_request(Call::<ShowTaskLogs>::new(), task, stream);
+            self.silent.read(task, call, self.remote).await
         };
-        let call = Call::<ShowTaskLogs>::new().with(&TASK, task.id);
-        let call = call.with(&STREAM, name);
-        let call = match self.next.get(&key) {
-            Some((offset, _)) => call.with(&SINCE_OFFSET, *offset),
-            None => match self.options.since {
-                Some(since) => call.with(&SINCE_MS_AGO, to_millis(since)),
-                None => call.with(&TAIL, self.options.tail.unwrap_or(TAIL_LINES)),
-            },
-        };
-        let call = call.with(&TIMESTAMPS, true);
-        let (page, json) = match self.silent.read(task, call, self.remote).await {
+        let (page, json) = match read {
             Ok(answer) => answer,
             Err(Error::Remote(error)) => {
                 let previous = self.errors.insert(task.id, error.message.clone());
@@ -275,11 +378,30 @@ impl LogReader<'_> {
         Ok(page.next_offset.saturating_sub(page.from_offset))
     }
 
+    fn page_request<O: Operation>(
+        &self,
+        call: Call<O>,
+        task: &Source,
+        stream: &'static str,
+    ) -> Call<O> {
+        let name = match stream {
+            "stderr" => OutputStream::Stderr,
+            _ => OutputStream::Stdout,
+        };
+        let call = call.with(&TASK, task.id).with(&STREAM, name);
+        let call = match (self.next.get(&(task.id, stream)), self.options.since) {
+            (Some((offset, _)), _) => call.with(&SINCE_OFFSET, *offset),
+            (None, Some(since)) => call.with(&SINCE_MS_AGO, to_millis(since)),
+            (None, None) => call.with(&TAIL, self.options.tail.unwrap_or(TAIL_LINES)),
+        };
+        call.with(&TIMESTAMPS, true)
+    }
+
     /// Prints an error for each task that could not be read, except for the last one: that error is
     /// returned. If other tasks have logs, a task without logs is only a warning.
     fn report_failed(
         &self,
-        failed: Vec<(&TaskInfo, error::Error)>,
+        failed: Vec<(&Source, error::Error)>,
         any_read: bool,
     ) -> Result<Exit, Error> {
         let mut last: Option<error::Error> = None;
@@ -294,7 +416,7 @@ impl LogReader<'_> {
         last.map_or(Ok(Exit::Ok), |error| Err(error.into()))
     }
 
-    fn add(&mut self, task: &TaskInfo, stream: &str, many: bool, line: Line) {
+    fn add(&mut self, task: &Source, stream: &str, many: bool, line: Line) {
         let (time, line) = (
             line.time,
             line.text.strip_suffix(b"\n").unwrap_or(&line.text),

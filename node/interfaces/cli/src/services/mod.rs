@@ -2,14 +2,18 @@
 
 pub mod args;
 mod container_flags;
+mod copy;
 pub mod events;
 mod exec;
 pub(crate) mod explain;
 pub(crate) mod image_config;
 mod image_volumes;
 pub(crate) mod logs;
+mod one_off;
 pub mod pin;
+mod port_forward;
 pub(crate) mod reasons;
+mod session;
 mod short_names;
 mod silent_workers;
 mod slo_flags;
@@ -97,6 +101,11 @@ pub async fn run(
         }
         Service::Rm { names, wait } => return print(remove(&names, wait, remote).await?),
         Service::Exec(options) => return exec::run(options, remote, output, context).await,
+        Service::Run(options) => return one_off::run(options, remote, output, context).await,
+        Service::Cp(options) => return copy::run(&options, remote, output, context).await,
+        Service::PortForward(options) => {
+            return port_forward::run(&options, remote, output, context).await;
+        }
         Service::Logs(options) => return logs::run(&options, remote, output, context).await,
         Service::Traffic(options) => return print(switches::traffic(options, remote).await?),
         Service::Explain(options) => return print(explain::explain(&options, remote).await?),
@@ -463,6 +472,8 @@ fn state_text(service: &ServiceInfo) -> &'static str {
         _ if service.spec.stopped && service.converged => "stopped",
         _ if service.spec.stopped => "stopping",
         _ if service.spec.schedule.is_some() => "scheduled",
+        _ if service.spec.one_off.is_some() && service.desired_tasks > 0 => "one-off",
+        _ if service.spec.one_off.is_some() => "one-off, ended",
         _ if service.spec.builtin.is_some() => "built-in",
         _ if service.converged && service.crash_loop.is_none() => "converged",
         Phase::Running | Phase::Paused | Phase::RollingBack => {

@@ -48,6 +48,13 @@ fn arguments_with_names(verb: &mut Service) -> Vec<&mut String> {
         | Service::Continue { name } => vec![name],
         Service::Ps { name, .. } => name.iter_mut().collect(),
         Service::Exec(options) => vec![&mut options.name],
+        Service::Run(options) => vec![&mut options.name],
+        Service::PortForward(options) => vec![&mut options.name],
+        Service::Cp(options) => {
+            let paths = [&mut options.source, &mut options.destination];
+            let is_remote = |path: &&mut String| super::copy::in_container(path).is_some();
+            paths.into_iter().filter(is_remote).collect()
+        }
         Service::Logs(options) => vec![&mut options.name],
         Service::Explain(options) => vec![&mut options.name],
         Service::Update(options) => vec![&mut options.name],
@@ -62,8 +69,9 @@ fn arguments_with_names(verb: &mut Service) -> Vec<&mut String> {
     }
 }
 
-/// Whether `argument` is `NAME`, `NAME.SLOT` or `NAME=REPLICAS`.
+/// Whether `argument` is `NAME`, `NAME.SLOT` or `NAME=REPLICAS`, perhaps with `:PATH`.
 fn names(argument: &str, name: &str) -> bool {
+    let argument = argument.split_once(':').map_or(argument, |(name, _)| name);
     match argument.strip_prefix(name) {
         Some("") => true,
         Some(rest) => rest
@@ -96,7 +104,7 @@ mod tests {
 
     #[test]
     fn a_name_may_have_a_slot_or_a_number_of_replicas() {
-        for argument in ["web", "web.2", "web=3"] {
+        for argument in ["web", "web.2", "web=3", "web.2:/etc"] {
             assert!(names(argument, "web"), "{argument}");
         }
         for argument in ["web2", "web.api", "web-admin", "shop-web", "3"] {

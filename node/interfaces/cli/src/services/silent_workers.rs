@@ -1,10 +1,10 @@
 //! Reads logs so that a hung worker is named, and delays the others only once.
 
 use crate::Error;
-use api_types::Call;
+use crate::services::logs::Source;
 use api_types::logs::LogsAnswer;
-use api_types::operations::ShowTaskLogs;
-use api_types::services::TaskInfo;
+use api_types::operation::Json;
+use api_types::{Call, Operation};
 use base::error::Code;
 use client::remote::Remote;
 use rt::Instant;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// A manager waits 5 s for a worker, and an attempt gets half of the timeout. With less, the
 /// attempt would end before the manager can name the worker, and would blame the manager.
-const TIMEOUT_MIN: Duration = Duration::from_secs(12);
+pub(super) const TIMEOUT_MIN: Duration = Duration::from_secs(12);
 /// Shortest time for which a worker is not asked again.
 const PAUSE: Duration = Duration::from_secs(10);
 
@@ -24,15 +24,14 @@ pub(super) struct SilentWorkers(BTreeMap<Option<String>, (Instant, Error)>);
 
 impl SilentWorkers {
     /// Repeats the last error of the task's worker, until the cluster hears from that worker.
-    pub(super) async fn read(
+    pub(super) async fn read<O: Operation<Response = Json<LogsAnswer>>>(
         &mut self,
-        task: &TaskInfo,
-        call: Call<ShowTaskLogs>,
+        task: &Source,
+        call: Call<O>,
         remote: &Remote,
     ) -> Result<(LogsAnswer, Value), Error> {
-        let is_missed = task.lost_ms.or(task.node_last_seen_ms_ago).is_some();
         if let Some((failed, error)) = self.0.get(&task.node)
-            && (is_missed || remote.clock.now() < failed.plus(PAUSE))
+            && (task.is_node_silent || remote.clock.now() < failed.plus(PAUSE))
         {
             return Err(error.clone());
         }

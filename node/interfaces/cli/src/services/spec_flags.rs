@@ -37,7 +37,7 @@ pub struct SpecFlags {
     /// Working directory
     #[arg(long, value_name = "DIR", help_heading = SERVICE_HEADING)]
     pub workdir: Option<String>,
-    /// Run on a cron schedule (UTC), such as "30 2 * * *"
+    /// Run on a cron schedule such as "30 2 * * *" (UTC) or "CRON_TZ=Europe/Berlin 30 2 * * *"
     #[arg(long, value_name = "TIMES", help_heading = SERVICE_HEADING)]
     pub schedule: Option<String>,
     /// Set a label; repeatable

@@ -119,7 +119,11 @@ async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
     let (answer, _) = remote.list(Call::<ListServices>::new()).await?;
     let mut stacks: BTreeMap<String, Summary> = BTreeMap::new();
     for service in answer.services {
-        let Some(name) = service.spec.stack else {
+        let Some(name) = service
+            .spec
+            .stack
+            .filter(|_| service.spec.one_off.is_none())
+        else {
             continue;
         };
         let stack = stacks.entry(name.clone()).or_default();

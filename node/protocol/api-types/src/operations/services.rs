@@ -54,6 +54,10 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Performs a rolling restart of a service's tasks, or runs a job again.
     RestartService: POST "/v1/services/{name}/restart" -> Json<ServiceWritten>,
         Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict, PreconditionFailed];
+    /// Creates a one-off run: a service with one task, which has the image, variables and volumes
+    /// of this one. Remove it to stop it. It is removed ten minutes after its end.
+    RunService: POST "/v1/services/{name}/run" (Optional<RunOptions>) -> Json<ServiceWritten>,
+        Write, Operate(Service) + Exec, [SERVICE], [NotFound, Conflict, PreconditionFailed];
     /// Explains why tasks of a service are pending, moved or failed.
     ExplainService: GET "/v1/services/{name}/explain" -> Json<ExplainAnswer>,
         Read, Read(Service), [SERVICE], [NotFound];
@@ -106,13 +110,27 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns a part of a task's output, read from its worker.
     ShowTaskLogs: GET "/v1/tasks/{id}/logs" -> Json<LogsAnswer>,
         Read, Read(Service), [TASK, STREAM, TAIL, SINCE_OFFSET, SINCE_MS_AGO, TIMESTAMPS], [NotFound, Unreachable];
+    /// Lists the logs that workers keep of deleted tasks, by the names of their services.
+    ListKeptLogs: GET "/v1/logs" -> Json<KeptLogsResponse>,
+        Read, Read(Service), [NAME_PREFIX, OF_TASK], [];
+    /// Returns a part of the log that a worker keeps of a deleted task.
+    ShowKeptLog: GET "/v1/logs/{name}/{id}" -> Json<LogsAnswer>,
+        Read, Read(Service), [NODE, TASK, STREAM, TAIL, SINCE_OFFSET, SINCE_MS_AGO, TIMESTAMPS],
+        [NotFound, Conflict, Unreachable];
     /// Starts a command in a running task. It is killed if its output is not polled for 30 s.
     StartExec: POST "/v1/tasks/{id}/exec" (Json<ExecRequest>) -> Json<ExecStarted>,
+        Write, Operate(Service) + Exec, [TASK], [NotFound, Conflict, Unreachable];
+    /// Starts an exec session that connects to a port of a running container.
+    StartConnection: POST "/v1/tasks/{id}/connect" (Json<ConnectRequest>) -> Json<ExecStarted>,
+        Write, Operate(Service) + Exec, [TASK], [NotFound, Conflict, Unreachable];
+    /// Starts an exec session that copies files out of a running container, or into it.
+    StartCopy: POST "/v1/tasks/{id}/copy" (Json<CopyRequest>) -> Json<ExecStarted>,
         Write, Operate(Service) + Exec, [TASK], [NotFound, Conflict, Unreachable];
     /// Sends input to a command started with exec. The request is safe to retry.
     WriteExecInput: POST "/v1/tasks/{id}/exec/{exec}" (Json<ExecInput>) -> Json<ExecInputWritten>,
         Read, Operate(Service) + Exec, [TASK, EXEC], [NotFound, Conflict, Unreachable];
-    /// Returns the next output of a command started with exec, and finally its exit code.
+    /// Returns the next output of a command started with exec, and finally its exit code. Waits
+    /// up to a second for output.
     ShowExec: GET "/v1/tasks/{id}/exec/{exec}" -> Json<ExecOutput>,
         Read, Operate(Service) + Exec, [TASK, EXEC, STDOUT_OFFSET, STDERR_OFFSET],
         [NotFound, Conflict, Unreachable];

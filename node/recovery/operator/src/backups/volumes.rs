@@ -457,8 +457,7 @@ async fn prepare(
 async fn exec(remote: &Remote, task: TaskId, command: &[String]) -> Result<(), Error> {
     let request = ExecRequest {
         command: command.to_vec(),
-        stdin: false,
-        terminal: None,
+        ..ExecRequest::default()
     };
     let (started, _) = remote
         .call(Call::<StartExec>::new().with(&TASK, task).body(&request))

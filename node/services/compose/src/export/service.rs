@@ -56,6 +56,7 @@ pub(super) fn entry(stack: &str, released: &ReleaseService, defined: &mut Defini
 
     let mut labels = spec.labels.clone();
     labels.remove(crate::ORIGIN_LABEL);
+    labels.remove(service::one_off::ENTRYPOINT_LABEL);
     keys.set("environment", &spec.env)
         .set("labels", labels)
         .set("working_dir", &spec.working_dir)
@@ -73,13 +74,16 @@ pub(super) fn entry(stack: &str, released: &ReleaseService, defined: &mut Defini
         .set("volumes", mounts(stack, spec, defined))
         .set("secrets", secrets(spec, defined));
 
-    match &spec.image {
-        Some(image) => keys
-            .set("image", image)
-            .set("entrypoint", &spec.command)
-            .set("command", &spec.container.args),
-        None => keys.set("x-process", true).set("command", &spec.command),
+    keys.set("image", &spec.image)
+        .set("x-process", spec.image.is_none());
+    let entrypoint = spec.entrypoint().unwrap_or_default();
+    let command = [&spec.command[entrypoint.len()..], &spec.container.args].concat();
+    match spec.entrypoint() {
+        // An empty entrypoint switches that of the image off.
+        Some([]) if spec.image.is_some() => keys.set("entrypoint", ""),
+        _ => keys.set("entrypoint", entrypoint),
     };
+    keys.set("command", command);
     add_container(&spec.container, &mut keys);
     add_extensions(spec, &mut keys);
     keys.take()

@@ -33,14 +33,6 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("ipc", "remove it; for more shared memory, set `shm_size`"),
     ("isolation", "remove this key"),
     ("mac_address", "remove it, or use `network_mode: host`"),
-    (
-        "mem_swappiness",
-        "a task with a memory limit gets no more through swap",
-    ),
-    (
-        "memswap_limit",
-        "a task with a memory limit gets no more through swap",
-    ),
     ("models", "remove this key"),
     (
         "oom_kill_disable",
@@ -217,6 +209,11 @@ impl ServiceReader<'_, '_> {
             }
             "pull_policy" if node.text().is_some_and(is_pull) => {}
             "attach" | "develop" => {} // No effect on `docker compose up -d`.
+            "memswap_limit" | "mem_swappiness" => report.note(
+                key.line,
+                &path,
+                "ignored: `mem_limit` limits memory and swap together",
+            ),
             "depends_on" | "volumes_from" => dependencies::read(&path, node, &spec.name, report),
             "links" => {
                 dependencies::read(&path, node, &spec.name, report);
@@ -261,7 +258,12 @@ impl ServiceReader<'_, '_> {
                 }
                 _ => report.error(node.line, &path, "must be none, cache, local or replicated"),
             },
-            "x-schedule" => spec.schedule = Some(report.text(&path, node)),
+            "x-schedule" => {
+                spec.schedule = Some(report.text(&path, node));
+                if let Err(why) = spec.check_time_zone() {
+                    report.error(node.line, &path, &why);
+                }
+            }
             "labels" => spec.labels.extend(value::pairs(&path, node, report)),
             "working_dir" => spec.working_dir = Some(report.text(&path, node)),
             "ports" => mounts::read(&path, node, spec, report),
@@ -356,6 +358,10 @@ impl ServiceReader<'_, '_> {
             self.report.note(line, &self.path, why);
         }
         let command = std::mem::take(&mut spec.command);
+        if let Some(entrypoint) = self.entrypoint.as_ref().filter(|words| !words.is_empty()) {
+            let label = service::one_off::ENTRYPOINT_LABEL.to_owned();
+            spec.labels.insert(label, entrypoint.len().to_string());
+        }
         match self.entrypoint {
             None if spec.image.is_some() => spec.container.args = command,
             Some(entrypoint) if entrypoint.is_empty() && command.is_empty() => {

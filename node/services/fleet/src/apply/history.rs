@@ -63,6 +63,10 @@ impl Fleet {
             self.abandon_release(stack, "the stack was stopped", at);
         }
 
+        if action == StackAction::Stop {
+            self.remove_runs(stack, at);
+        }
+
         // A job that has failed would run again after a start, against the services of another
         // release. One that has completed stays done anyway.
         let services = self.stack_services(stack).filter(|service| {
@@ -93,6 +97,7 @@ impl Fleet {
         for name in names {
             self.remove_stack_service(stack, &name, at);
         }
+        self.remove_runs(stack, at);
         self.forget_stack(stack);
         let message = format!("stack {stack} removed, with its releases; its volumes are kept");
         self.emit("stack.removed", EventSubject::default(), message, at);

@@ -68,7 +68,7 @@ impl Fleet {
     }
 
     /// Applies one change. Consecutive assignments are applied together, by `assign_all`.
-    fn change(&mut self, change: &Change, at: EntryContext) {
+    pub(super) fn change(&mut self, change: &Change, at: EntryContext) {
         match *change {
             Change::Assign { .. } => self.assign_all(std::slice::from_ref(change), at),
             Change::Create { task, service, .. } => self.create(change, task, service, at),
@@ -107,6 +107,7 @@ impl Fleet {
                 }
             }
             Change::EndRebalance { service } => self.end_rebalance(change, service, at),
+            Change::EndRun { service } => self.end_run(service, at),
             Change::DeleteService { service } => self.delete_service(change, service, at),
             Change::Prepare {
                 service,
@@ -275,6 +276,7 @@ impl Fleet {
         }
         let (state, worker) = (task.state, task.worker);
         let service = self.view.services.get(&task.service);
+        let is_one_off = task.is_one_off;
         let is_service_stopped = service.is_some_and(|service| service.current.spec.stopped);
         self.view
             .apply(&Change::SetDesired { task: id, desired }, at.time_ms);
@@ -286,6 +288,7 @@ impl Fleet {
             self.emit_task_state(id, at);
         } else if !state.is_end() {
             let message = match desired {
+                _ if is_one_off => "stopping: the run was cancelled",
                 Desired::Remove => "stopping: slot removed",
                 _ if is_service_stopped => "stopping: its service was stopped",
                 _ => "stopping: replaced by another task",

@@ -20,8 +20,20 @@ impl Fleet {
     ) -> Result<CommandResult, Refused> {
         check(spec)?;
         self.check_ports(spec)?;
-        if let Some(service) = self.service(&spec.name) {
-            let name = &spec.name;
+        self.check_new_name(&spec.name)?;
+        self.check_ownership(spec, at)?;
+        self.check_volume_sizes(spec)?;
+        self.check_replicated_volumes(spec)?;
+        self.check_service_size(spec)?;
+
+        let id = self.insert_service(spec, at);
+        let message = format!("service {} created", spec.name);
+        self.emit("service.created", id, message, at);
+        self.service_done(id)
+    }
+
+    pub(super) fn check_new_name(&self, name: &str) -> Result<(), Refused> {
+        if let Some(service) = self.service(name) {
             let message = if service.removing {
                 format!(
                     "service {name} is being removed: the name is free again when its tasks have ended"
@@ -36,10 +48,11 @@ impl Fleet {
                 format!("the cluster has {NAMES_MAX} services, the maximum: remove some first");
             return refuse(Refusal::Conflict, message);
         }
-        self.check_ownership(spec, at)?;
-        self.check_volume_sizes(spec)?;
-        self.check_replicated_volumes(spec)?;
-        self.check_service_size(spec)?;
+        Ok(())
+    }
+
+    /// Stores a new service. Its id is the index of the entry.
+    pub(super) fn insert_service(&mut self, spec: &Spec, at: EntryContext) -> ServiceId {
         let id = ServiceId(at.index);
         let mut service = Service::new(id, spec.clone());
         service.reset_schedule(at.time_ms);
@@ -50,14 +63,13 @@ impl Fleet {
             ..ServiceDetails::default()
         };
         self.service_details.insert(id, details);
+
         // Task ids start at 1.
         self.view.next_task = self.view.next_task.max(TaskId(1));
         self.mark_dirty(Key::Service(id));
         self.retain_spec(id);
         self.measure_service(id);
-        let message = format!("service {} created", spec.name);
-        self.emit("service.created", id, message, at);
-        self.service_done(id)
+        id
     }
 
     pub(super) fn put_service(
@@ -135,7 +147,11 @@ impl Fleet {
     }
 
     /// Refuses a write whose condition does not hold.
-    fn check_condition(&self, name: &str, condition: PutCondition) -> Result<(), Refused> {
+    pub(super) fn check_condition(
+        &self,
+        name: &str,
+        condition: PutCondition,
+    ) -> Result<(), Refused> {
         let current = self
             .service(name)
             .map(|service| (service.id, service.current.version));
@@ -367,12 +383,18 @@ impl Fleet {
         self.measure_service(id);
     }
 
-    /// The service, unless it is being removed.
+    /// The service, if it can be changed.
     pub(super) fn present_service(&self, name: &str) -> Result<&Service, Refused> {
         match self.service(name) {
             Some(service) if service.removing => refuse(
                 Refusal::Conflict,
                 format!("service {name} is being removed"),
+            ),
+            Some(service) if service.current.spec.one_off.is_some() => refuse(
+                Refusal::Conflict,
+                format!(
+                    "{name} is a one-off run: it can only be stopped, with `service rm {name}`"
+                ),
             ),
             Some(service) => Ok(service),
             None => self.no_such_service(name),
@@ -421,7 +443,16 @@ fn check_ramp(service: &Service, spec: &Spec) -> Result<(), Refused> {
     Ok(())
 }
 
+/// Checks a specification that a client has written.
 fn check(spec: &Spec) -> Result<(), Refused> {
+    if spec.one_off.is_some() {
+        let message = "only the cluster sets `one_off`: remove it, or use `seaworthy run`";
+        return refuse(Refusal::Invalid, message);
+    }
+    check_fields(spec)
+}
+
+pub(super) fn check_fields(spec: &Spec) -> Result<(), Refused> {
     if let Err(faults) = spec.check() {
         let message = format!("invalid specification: {}", faults.join("; "));
         return refuse(Refusal::Invalid, message);

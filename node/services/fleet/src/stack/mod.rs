@@ -149,18 +149,16 @@ impl Fleet {
         services.map_or(&[], Vec::as_slice)
     }
 
-    /// The services of a stack as they are now, without those that are being removed.
+    /// The services of a stack as they are now, without one-off runs and what is being removed.
     pub fn stack_services<'a>(&'a self, stack: &'a str) -> impl Iterator<Item = &'a Service> {
-        self.view.services.values().filter(move |service| {
-            !service.removing && service.current.spec.stack.as_deref() == Some(stack)
-        })
+        let services = self.view.services.values();
+        services.filter(move |service| is_member(service, stack))
     }
 
     /// The service `name` of `stack`, unless it is being removed.
     pub(crate) fn stack_service(&self, stack: &str, name: &str) -> Option<&Service> {
-        self.service(name).filter(|service| {
-            !service.removing && service.current.spec.stack.as_deref() == Some(stack)
-        })
+        self.service(name)
+            .filter(|service| is_member(service, stack))
     }
 
     /// The service `name` in the release `number`.
@@ -196,4 +194,9 @@ impl Fleet {
         let services = self.releases.values().flatten();
         services.map(|service| &service.spec)
     }
+}
+
+fn is_member(service: &Service, stack: &str) -> bool {
+    let spec = &service.current.spec;
+    !service.removing && spec.one_off.is_none() && spec.stack.as_deref() == Some(stack)
 }

@@ -9,6 +9,7 @@ mod plan;
 mod reconnect;
 mod releases;
 mod replicas;
+mod runs;
 mod secrets;
 mod services;
 mod stacks;

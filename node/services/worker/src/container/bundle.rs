@@ -211,6 +211,9 @@ impl Bundle<'_> {
         if self.spec().container.tty {
             add_terminal(&mut process);
         }
+        if let Some((rows, columns)) = self.spec().attach().and_then(|attach| attach.terminal) {
+            process["consoleSize"] = json!({ "height": rows, "width": columns });
+        }
         Ok(json!({
             "ociVersion": "1.0.2",
             "process": process,

@@ -70,6 +70,9 @@ impl ContainerExecutor {
     /// Frees the largest holding, unless containers together hold less than the reserve: then they
     /// are not the cause.
     pub(super) async fn relieve(&self, shortage: Shortage) {
+        if self.process.kept_logs.clear().await {
+            return;
+        }
         let Ok(running) = self.running_containers().await else {
             return;
         };

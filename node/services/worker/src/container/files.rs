@@ -79,7 +79,7 @@ pub(super) fn make_parent(file: &Path) -> Result<(), ExecutorError> {
 }
 
 /// Creates a directory that only this user can access.
-pub(super) fn make_private(dir: &Path) -> Result<(), ExecutorError> {
+pub(crate) fn make_private(dir: &Path) -> Result<(), ExecutorError> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     made.and_then(|()| fs::set_permissions(dir, Permissions::from_mode(0o700)))
         .map_err(|error| disk_error("create", dir, &error))

@@ -21,7 +21,7 @@
 //! with `pull`, `serve`, `download`, `tar_split`, `collector`, `disk_pressure` and
 //! `files`; `locks`, limits on parallel pulls; `bundle`, the runtime's configuration (pure); `key`,
 //! names of containers; `start` and `health`, starts and health checks of containers; `exec`,
-//! programs of operators; `overlay`, root file systems without a copy; `mounts`; `seccomp`, the
+//! programs of operators, with [`helper`]; `overlay`, root file systems without a copy; `mounts`; `seccomp`, the
 //! filter for system calls; `network`, their namespaces and name files; `host`, what they get from
 //! the machine; [`shim`], their standard streams; `import`; `subpaths`; `copy`;
 //! `upload`, images without a registry; `eviction`; `network_volumes`;
@@ -53,6 +53,7 @@ mod exec;
 mod file_capabilities;
 mod files;
 mod health;
+pub mod helper;
 mod host;
 mod import;
 pub(crate) mod key;
@@ -88,13 +89,15 @@ use crate::image_peers::{BlobPart, ImagePeers};
 use crate::network::{Attachment, Networking};
 use crate::process::{PATH, ProcessExecutor, on_io_thread, permanent_error, temporary_error};
 use crate::task::types::{ExecutorError, ProcessHandle, Signal};
-use api_types::exec::{ExecInput, ExecOutput, ExecRequest};
+use api_types::exec::{ExecInput, ExecOutput, ExecRequest, RUN_SESSION};
 use api_types::images::{NodeImages, Pruned};
+use api_types::logs::KeptLog;
 use base::error::Error;
 use base::sync::lock;
 use base::types::TaskId;
 use bundle::Bundle;
 use files::disk_error;
+pub(crate) use files::make_private;
 use key::{Key, handle, parse_handle};
 use locks::{ImageLocks, Preparing};
 use oci::image;
@@ -340,13 +343,13 @@ impl ContainerExecutor {
         assignment: &Assignment,
         id: &str,
         mark: &str,
-        build: impl FnOnce(&Bundle<'_>) -> Result<T, ExecutorError>,
+        build: impl FnOnce(Bundle<'_>) -> Result<T, ExecutorError>,
     ) -> Result<T, ExecutorError> {
         let dir = self.bundle(assignment.task);
         // Read nothing from the root file system: a running container may have put anything there.
         let TaskImage { config, user, .. } = store::read_record(&dir.join(RECORD_FILE))?;
         let shared = network::files(&dir, assignment);
-        build(&Bundle {
+        build(Bundle {
             assignment,
             image_config: &config,
             user,
@@ -568,6 +571,8 @@ impl Executor for ContainerExecutor {
                     .await
                     == Ok(true);
             this.clear(key).await;
+            this.process.execs.finish((task, RUN_SESSION), ended);
+            this.process.end_execs(task).await;
             let bundle = this.bundle(task);
             let release = move || overlay::release_layers(&bundle);
             this.io_thread.run(release).await.unwrap_or(());
@@ -681,6 +686,22 @@ impl Executor for ContainerExecutor {
             None => self.process.start_exec(assignment, attempt, request),
             Some(_) => Box::pin(self.clone().launch_exec(assignment, attempt, request)),
         }
+    }
+
+    fn start_helper(
+        &self,
+        assignment: Arc<Assignment>,
+        attempt: u32,
+        request: helper::Request,
+    ) -> BoxFuture<'static, Result<u64, Error>> {
+        match assignment.spec.image {
+            None => self.process.start_helper(assignment, attempt, request),
+            Some(_) => Box::pin(self.clone().launch_helper(assignment, attempt, request)),
+        }
+    }
+
+    fn kept_logs(&self) -> BoxFuture<'static, Vec<KeptLog>> {
+        self.process.kept_logs()
     }
 
     fn exec_input(&self, task: TaskId, exec: u64, part: ExecInput) -> InputFuture {

@@ -25,6 +25,11 @@ pub(super) const TERMINAL_ARGUMENTS: [&str; 3] = ["--detach", "--console-socket"
 pub struct Options {
     /// The directory and the limits of the logs. None: output goes to the shim's own streams.
     pub logs: Option<(PathBuf, LogLimits)>,
+    /// Whether output goes to the shim's own streams while somebody reads them, and only then to
+    /// the logs.
+    pub is_attached: bool,
+    /// With a terminal: a pipe with its new sizes. Each is rows and columns, as two big-endian bytes.
+    pub resize_pipe: Option<PathBuf>,
     /// Whether standard input is a pipe that never ends, instead of that of the shim.
     pub stdin_open: bool,
     /// With a terminal: the directory of [`CONSOLE_SOCKET`] and [`PID_FILE`].

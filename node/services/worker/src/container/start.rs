@@ -10,7 +10,9 @@ use crate::files::log_writer::LogLimits;
 use crate::files::secret_files::SecretFile;
 use crate::image_cache::ImagePriority;
 use crate::network::Attachment;
+use crate::process::exec::Streams;
 use crate::task::types::{ExecutorError, ProcessHandle};
+use api_types::exec::RUN_SESSION;
 use base::sync::lock;
 use rt::processes;
 use rt::processes::{Command, ExitInfo, KillTrigger, ProcessId};
@@ -45,8 +47,10 @@ impl ContainerExecutor {
         let (task_dir, state_dir) = (self.process.task_dir(assignment.task), self.state_dir());
         let bundle = self.bundle(assignment.task);
         let (there, collector) = (bundle.clone(), self.store.collector.clone());
+        let task = Arc::clone(assignment);
         let is_there = on_io_thread(&self.io_thread, move || {
-            crate::process::make_dirs(&[task_dir.clone(), state_dir])?;
+            crate::process::make_dirs(&[state_dir])?;
+            crate::process::make_task_dir(&task_dir, &task)?;
             // Other users of the machine must not reach the setuid programs of a container.
             files::make_private(&task_dir)?;
             let claimed = collector.paused(|| overlay::claim_layers(&there));
@@ -128,7 +132,8 @@ impl ContainerExecutor {
                 .is_detached()
                 .then(|| self.bundle(assignment.task).join(shim::PID_FILE)),
             terminal_dir: container.tty.then(|| self.bundle(assignment.task)),
-            exit_file: None,
+            is_attached: assignment.spec.attach().is_some(),
+            ..shim::Options::default()
         }
     }
 
@@ -150,6 +155,9 @@ impl ContainerExecutor {
         match (&started, self.process.networking.own()) {
             (Ok(_), Some(network)) => network.started(key.task).await,
             _ => self.detach(key).await,
+        }
+        if started.is_err() {
+            self.process.execs.remove((key.task, RUN_SESSION));
         }
         started
     }
@@ -182,6 +190,8 @@ impl ContainerExecutor {
             // The command would get a keeper for this file, which costs as much as the shim.
             options.exit_file = command.exit_file.take();
         }
+        let streams = run_streams(&assignment)?;
+        options.resize_pipe = streams.as_ref().and_then(Streams::resize_pipe);
         self.add_shim(&mut command, &options);
 
         self.process.put_secrets(key.task, secrets, owner).await?;
@@ -192,6 +202,9 @@ impl ContainerExecutor {
                 self.process.clear_secrets(key.task).await;
                 return Err(error);
             }
+        }
+        if let Some(streams) = streams {
+            self.process.attach_run(key.task, streams, &mut command);
         }
         let started = self.processes.start(command).await;
         let process = match started {
@@ -294,6 +307,15 @@ impl ContainerExecutor {
             ),
         }
     }
+}
+
+/// The pipes of a one-off run that a client is attached to.
+fn run_streams(assignment: &Assignment) -> Result<Option<Streams>, ExecutorError> {
+    let attach = assignment.spec.attach();
+    let streams = attach.map(|attach| Streams::new(attach.stdin, attach.terminal.is_some()));
+    streams
+        .transpose()
+        .map_err(|error| temporary_error(error.message))
 }
 
 /// A hint for an error message of the runtime, in lower case. Empty if the message explains itself.

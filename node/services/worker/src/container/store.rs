@@ -62,7 +62,7 @@ pub(super) const SILENCE_KNOWN: Duration = Duration::from_secs(3);
 /// Prefix of incomplete entries.
 pub(super) const TMP: &str = "tmp-";
 /// Maximum size of an image's `/etc/passwd` or `/etc/group`, bytes.
-const USERS_BYTES_MAX: u64 = 1 << 20;
+pub(super) const USERS_BYTES_MAX: u64 = 1 << 20;
 /// File with an image's settings.
 pub(super) const RECORD_FILE: &str = "image.json";
 pub(super) const LAYER_FILE: &str = "layer.json";

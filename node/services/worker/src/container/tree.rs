@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
@@ -252,10 +252,7 @@ impl Dir {
     }
 
     fn read(&self, name: &OsStr, most: u64) -> io::Result<Vec<u8>> {
-        // `NONBLOCK`, because the file may have been replaced by a pipe, and opening a pipe waits
-        // for a writer.
-        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let file = File::from(fs::openat(&self.fd, name, flags, Mode::empty())?);
+        let file = open_regular(self.fd.as_fd(), name)?;
         let mut bytes = Vec::new();
         io::Read::read_to_end(&mut io::Read::take(file, most + 1), &mut bytes)?;
         if bytes.len() as u64 > most {
@@ -263,6 +260,19 @@ impl Dir {
         }
         Ok(bytes)
     }
+}
+
+/// Opens the regular file `name` for reading. A running container may have replaced it by a pipe,
+/// which would block, or by a device, for which even `open` has effects.
+pub fn open_regular(dir: BorrowedFd<'_>, name: &OsStr) -> io::Result<File> {
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let found = fs::openat(dir, name, flags, Mode::empty())?;
+    if kind(&fs::fstat(&found)?) != FileType::RegularFile {
+        return Err(invalid("it is no regular file any more"));
+    }
+
+    let same_file = format!("/proc/self/fd/{}", found.as_raw_fd());
+    Ok(fs::open(same_file, OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?.into())
 }
 
 fn kind(there: &Stat) -> FileType {

@@ -182,6 +182,7 @@ mod tests {
             (LogStart::AgoMs(0), 8),
         ] {
             let query = LogQuery {
+                is_kept: false,
                 stream: LogStream::Stdout,
                 tail: None,
                 since: Some(since),

@@ -69,6 +69,8 @@ pub struct LogQuery {
     pub since: Option<LogStart>,
     /// Whether each line begins with its time and a space. Offsets do not count these bytes.
     pub timestamps: bool,
+    /// Whether the task was deleted: see [`super::kept_logs`].
+    pub is_kept: bool,
 }
 
 /// Where a page of a log begins.
@@ -585,6 +587,7 @@ mod tests {
         let now = std::cell::Cell::new(1_000);
         let get = |tail, since| {
             let query = LogQuery {
+                is_kept: false,
                 stream: LogStream::Stdout,
                 tail,
                 since,

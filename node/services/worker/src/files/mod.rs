@@ -1,5 +1,6 @@
 //! The files of tasks on a worker: their logs, volumes and secrets.
 
+pub(crate) mod kept_logs;
 mod log_index;
 pub mod log_writer;
 pub mod logs;

@@ -56,7 +56,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// Maximum concurrent requests; more wait.
 const REQUESTS_MAX: usize = 64;
 /// Further connections, whose request has not arrived, or waits.
-const WAITING_MAX: usize = 192;
+const WAITING_MAX: usize = 384;
 /// Time limit for a request and its response.
 const REQUEST_MAX: Duration = Duration::from_secs(15);
 /// Maximum size of the request headers.
@@ -167,6 +167,10 @@ async fn connection(server: Arc<Server>, stream: Stream, turn: Arc<Turn>) {
                 ));
             }
             turn.wait().await;
+            // Sessions have a limit of their own, and must not delay health checks and logs.
+            if let Some((_, exec_routes::Action::Stream(_))) = exec_routes::route(&request) {
+                lock(&turn.held).take();
+            }
             Ok::<_, Infallible>(answer(&server, peer.as_deref(), request).await)
         }
     });
@@ -187,8 +191,8 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
     if let Err(error) = server.guard.check(request.uri(), request.headers()) {
         return refused(&error);
     }
-    if let Some((task, exec)) = exec_routes::route(&request) {
-        let served = exec_routes::serve(server, peer, task, exec, request).await;
+    if let Some((task, action)) = exec_routes::route(&request) {
+        let served = exec_routes::serve(server, peer, task, action, request).await;
         return served.map_or_else(|error| refused(&error), |json| json_answer(&json));
     }
     let path = request.uri().path();
@@ -253,7 +257,9 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
             .map(|usage| json_answer(&json!(usage))),
         ["v1", "usage", "node"] => Ok(json_answer(&json!(server.history.read(query)))),
         ["v1", "traffic"] => traffic(server, query).await,
-        ["v1", "tasks", id, "logs"] => logs(server, id, query).await,
+        ["v1", "tasks", id, "logs"] => logs(server, id, query, false).await,
+        ["v1", "logs"] => Ok(json_answer(&json!(server.executor.kept_logs().await))),
+        ["v1", "logs", _, id] => logs(server, id, query, true).await,
         _ => {
             let error = Error::new(Code::NotFound, format!("unknown path {path}"));
             Err(error.hint(format!("this worker serves {ROUTES}")))
@@ -389,13 +395,21 @@ async fn metrics(server: &Server) -> Result<HttpResponse, Error> {
     ))
 }
 
-/// `GET /v1/tasks/{id}/logs`.
-async fn logs(server: &Server, id: &str, query: &str) -> Result<HttpResponse, Error> {
+/// `GET /v1/tasks/{id}/logs`, or the kept log of a deleted task.
+async fn logs(
+    server: &Server,
+    id: &str,
+    query: &str,
+    is_kept: bool,
+) -> Result<HttpResponse, Error> {
     let Ok(task) = id.parse().map(TaskId) else {
         let error = Error::new(Code::InvalidArgument, format!("\"{id}\" is not a task id"));
         return Err(error.hint("GET /v1/tasks lists the tasks"));
     };
-    let query = log_query(query)?;
+    let query = LogQuery {
+        is_kept,
+        ..log_query(query)?
+    };
     let read = server.executor.logs(task, query).await;
     let page = read.map_err(|refusal| {
         if refusal.is_permanent {
@@ -418,6 +432,7 @@ fn log_query(text: &str) -> Result<LogQuery, Error> {
         tail: Some(TAIL_LINES),
         since: None,
         timestamps: false,
+        is_kept: false,
     };
     for pair in text.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -503,6 +518,7 @@ mod tests {
             tail: Some(5),
             since: Some(LogStart::Offset(7)),
             timestamps: false,
+            is_kept: false,
         };
         assert_eq!(query, wanted);
         assert_eq!(log_query("").unwrap().tail, Some(TAIL_LINES));

@@ -1,67 +1,75 @@
-//! Programs that operators run in tasks (`seaworthy service exec`).
+//! Exec sessions: processes whose standard streams belong to a client of the API.
 //!
-//! The output goes to files in the task's directory, and the client asks for it part by part. A
-//! program ends with its task, and when its client stops asking. For its input see `exec_input`.
+//! The streams are pipes ([`super::exec_input`], [`super::exec_output`]), so nothing is stored, and
+//! the slower side sets the pace. A program ends with its task, and when its client stops asking.
+//! The session of a one-off run is different: its container outlives the client.
 #![expect(
     clippy::disallowed_methods,
-    clippy::disallowed_types,
     reason = "files in task directories; runs on an I/O thread"
 )]
 
-use crate::process::exec_input::Input;
+use crate::process::exec_input::{Input, Resizes};
+use crate::process::exec_output::Output;
 use crate::process::{ProcessExecutor, remove_dir};
-use api_types::exec::{ExecInput, ExecInputWritten, ExecOutput, INPUT_BYTES_MAX};
+use api_types::exec::{ExecInput, ExecInputWritten, ExecOutput, INPUT_BYTES_MAX, RUN_SESSION};
 use base::error::{Code, Error};
 use base::sync::lock;
 use base::types::TaskId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rt::processes::{Command, ProcessId};
+use rt::processes::{Command, ExitInfo, ProcessId};
 use rt::{Instant, TaskGroup};
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::oneshot;
+use std::{fs, io};
+use tokio::sync::{Notify, oneshot};
 
 /// Maximum number of running programs on a worker.
-const RUNNING_MAX: usize = 16;
+const RUNNING_MAX: usize = 96;
+/// The same for one task.
+const RUNNING_PER_TASK_MAX: usize = 32;
 /// The same with those that have ended, and whose output is still kept.
-const KEPT_MAX: usize = 1024;
-/// A program is killed when the output of all programs together has this size.
-const OUTPUT_BYTES_MAX: u64 = 256 << 20;
-/// Maximum part of each stream in one response.
-const PAGE_BYTES_MAX: u64 = 512 << 10;
-/// After this time without a request, a program is killed and its output is deleted.
+const KEPT_MAX: usize = 192;
+/// After this time without a request, a program is killed and its output is dropped.
 const IDLE_MAX: Duration = Duration::from_secs(30);
-/// Time between two checks of these limits.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Longest time for which a request waits until the program has taken its input.
-const INPUT_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Pause between two attempts to write to a full pipe.
-const INPUT_PAUSE: Duration = Duration::from_millis(5);
-const STREAMS: [&str; 2] = ["stdout", "stderr"];
+/// Time between two checks of that limit.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two checks whether killed programs have ended.
+const KILL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// Longest time for which a request waits for output, or until the program has taken its input.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// First and longest pause between two attempts to use a pipe.
+const PIPE_BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(25));
 
 type Key = (TaskId, u64);
 
-/// The programs of a worker.
+/// The sessions of a worker.
 #[derive(Clone)]
 pub(crate) struct Execs {
-    all: Arc<Mutex<BTreeMap<Key, Exec>>>,
+    all: Arc<Mutex<BTreeMap<Key, Session>>>,
     tasks: TaskGroup,
 }
 
-struct Exec {
-    /// Marker of its processes.
-    mark: String,
-    asked: Instant,
+struct Session {
+    /// Marker of its processes. None for a one-off run, which the session must not kill.
+    mark: Option<String>,
+    last_request: Instant,
+    streams: Streams,
+    exit_code: Option<i32>,
+    /// Whether a client was sent the exit code. The session then stays only for a retry.
+    is_delivered: bool,
+    /// Wakes the request that waits for output: a response often follows new input.
+    activity: Arc<Notify>,
+}
+
+/// The worker's ends of a program's pipes.
+pub(crate) struct Streams {
     input: Option<Input>,
-    output_bytes: u64,
-    /// The exit code, or why the program was killed.
-    end: Option<Result<i32, Error>>,
+    resizes: Option<Resizes>,
+    outputs: [Output; 2],
 }
 
 /// How a program is started.
@@ -71,7 +79,33 @@ pub(crate) struct Launch {
     pub(crate) mark: String,
     /// A file that the command needs, in [`ProcessExecutor::exec_dir`].
     pub(crate) file: Option<(PathBuf, String)>,
-    pub(crate) has_input: bool,
+    pub(crate) streams: Streams,
+}
+
+impl Streams {
+    pub(crate) fn new(has_input: bool, has_terminal: bool) -> Result<Self, Error> {
+        let create = || {
+            io::Result::Ok(Streams {
+                input: has_input.then(Input::new).transpose()?,
+                resizes: has_terminal.then(Resizes::new).transpose()?,
+                outputs: [Output::new()?, Output::new()?],
+            })
+        };
+        create().map_err(start_error)
+    }
+
+    /// The pipe from which a shim reads the sizes of its terminal.
+    pub(crate) fn resize_pipe(&self) -> Option<PathBuf> {
+        self.resizes.as_ref().map(Resizes::path)
+    }
+
+    fn connect(&self, command: &mut Command) {
+        if let Some(input) = &self.input {
+            input.connect(command);
+        }
+        command.stdout = Some(self.outputs[0].path());
+        command.stderr = Some(self.outputs[1].path());
+    }
 }
 
 impl Execs {
@@ -82,44 +116,110 @@ impl Execs {
         }
     }
 
-    fn add(
-        &self,
-        key: Key,
-        mark: String,
-        input: Option<Input>,
-        asked: Instant,
-    ) -> Result<(), Error> {
-        let mut all = lock(&self.all);
-        let running = all.values().filter(|exec| exec.end.is_none()).count();
-        if running >= RUNNING_MAX || all.len() >= KEPT_MAX {
-            let error = Error::new(Code::Overloaded, "this worker has too many `exec` sessions");
-            return Err(error.hint("retry when some have exited"));
+    /// Records the end of a session's program.
+    pub(crate) fn finish(&self, key: Key, exit: ExitInfo) {
+        if let Some(session) = lock(&self.all).get_mut(&key) {
+            session.exit_code = Some(exit.code.unwrap_or(128 + exit.signal.unwrap_or(0)));
+            session.streams.input = None;
+            session.streams.resizes = None;
+            session.activity.notify_one();
         }
-        all.insert(
-            key,
-            Exec {
-                mark,
-                asked,
-                input,
-                output_bytes: 0,
-                end: None,
-            },
-        );
-        Ok(())
     }
 
-    fn write(&self, key: Key, part: &ExecInput, data: &[u8]) -> Result<ExecInputWritten, Error> {
+    pub(crate) fn remove(&self, key: Key) {
+        lock(&self.all).remove(&key);
+    }
+
+    /// Refuses another program in `task` if there are too many.
+    fn make_room(&self, task: TaskId) -> Result<(), Error> {
         let mut all = lock(&self.all);
-        let exec = all.get_mut(&key).ok_or_else(|| not_found(key.0, key.1))?;
-        let Some(input) = &mut exec.input else {
-            let has_ended = ExecInputWritten {
+        if all.len() >= KEPT_MAX {
+            let delivered = all.iter().filter(|(_, session)| session.is_delivered);
+            let oldest = delivered.min_by_key(|(_, session)| session.last_request);
+            if let Some(key) = oldest.map(|(key, _)| *key) {
+                all.remove(&key);
+            }
+        }
+
+        let open = || all.iter().filter(|(_, session)| !session.is_delivered);
+        let running = open().filter(|(_, session)| session.exit_code.is_none());
+        let owner = if open().filter(|(key, _)| key.0 == task).count() >= RUNNING_PER_TASK_MAX {
+            format!("task {task}")
+        } else if running.count() >= RUNNING_MAX || all.len() >= KEPT_MAX {
+            "this worker".to_owned()
+        } else {
+            return Ok(());
+        };
+        let error = Error::new(
+            Code::Overloaded,
+            format!("{owner} has too many exec sessions"),
+        );
+        Err(error.hint("retry when some have ended"))
+    }
+
+    fn add(&self, key: Key, mark: Option<String>, streams: Streams, now: Instant) {
+        let session = Session {
+            mark,
+            last_request: now,
+            streams,
+            exit_code: None,
+            is_delivered: false,
+            activity: Arc::default(),
+        };
+        lock(&self.all).insert(key, session);
+    }
+
+    /// Serves a request of the session's client.
+    fn request<T>(
+        &self,
+        key: Key,
+        now: Instant,
+        serve: impl FnOnce(&mut Session) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut all = lock(&self.all);
+        let session = all.get_mut(&key).ok_or_else(|| not_found(key.0, key.1))?;
+        session.last_request = now;
+        serve(session)
+    }
+}
+
+impl Session {
+    fn write(&mut self, part: &ExecInput, data: &[u8]) -> Result<ExecInputWritten, Error> {
+        if let Some((resizes, size)) = self.streams.resizes.as_mut().zip(part.terminal) {
+            resizes.send(size);
+        }
+        self.activity.notify_one();
+
+        match &mut self.streams.input {
+            Some(input) => input.write(part.offset, data, part.close),
+            None if self.exit_code.is_some() || data.is_empty() => Ok(ExecInputWritten {
                 offset: part.offset,
                 closed: true,
-            };
-            let error = || Error::new(Code::Conflict, "the command was started without `stdin`");
-            return exec.end.as_ref().map(|_| has_ended).ok_or_else(error);
-        };
-        input.write(part.offset, data, part.close)
+            }),
+            None => Err(Error::new(
+                Code::Conflict,
+                "the command was started without `stdin`",
+            )),
+        }
+    }
+
+    /// None if there is nothing new.
+    fn read(&mut self, offsets: [u64; 2]) -> Result<Option<ExecOutput>, Error> {
+        let [stdout, stderr] = &mut self.streams.outputs;
+        let is_stdout_drained = stdout.advance(offsets[0])?;
+        let is_stderr_drained = stderr.advance(offsets[1])?;
+
+        let exit_code = self
+            .exit_code
+            .filter(|_| is_stdout_drained && is_stderr_drained);
+        self.is_delivered |= exit_code.is_some();
+        let has_news =
+            exit_code.is_some() || !stdout.page().is_empty() || !stderr.page().is_empty();
+        Ok(has_news.then(|| ExecOutput {
+            stdout_base64: STANDARD.encode(stdout.page()),
+            stderr_base64: STANDARD.encode(stderr.page()),
+            exit_code,
+        }))
     }
 }
 
@@ -135,140 +235,111 @@ impl ProcessExecutor {
     }
 
     /// Starts a program, and returns its id.
-    pub(crate) async fn launch_exec(&self, key: Key, mut launch: Launch) -> Result<u64, Error> {
-        let failed =
-            |error| Error::new(Code::Conflict, format!("cannot start the command: {error}"));
-        let input = launch
-            .has_input
-            .then(Input::new)
-            .transpose()
-            .map_err(failed)?;
-        if let Some(input) = &input {
-            input.connect(&mut launch.command);
-        }
+    pub(crate) async fn launch_exec(&self, key: Key, launch: Launch) -> Result<u64, Error> {
+        let Launch {
+            mut command,
+            mark,
+            file,
+            streams,
+        } = launch;
+        self.execs.make_room(key.0)?;
+        streams.connect(&mut command);
         self.execs
-            .add(key, launch.mark.clone(), input, self.clock.now())?;
-        let (this, (sender, started)) = (self.clone(), oneshot::channel());
+            .add(key, Some(mark.clone()), streams, self.clock.now());
+
         // The request may be dropped at any time, but the cleanup must happen.
+        let this = self.clone();
+        let (sender, started) = oneshot::channel();
         self.execs.tasks.spawn(async move {
-            let (dir, mark) = (this.exec_dir(key), launch.mark.clone());
-            match this.spawn_exec(dir.clone(), launch).await {
+            let dir = this.exec_dir(key);
+            match this.spawn_exec(dir.clone(), file, command).await {
                 Ok(process) => {
                     drop(sender.send(Ok(key.1)));
                     this.supervise_exec(key, process, &mark).await;
                 }
-                Err(error) => drop(sender.send(Err(error))),
+                Err(error) => {
+                    this.execs.remove(key);
+                    drop(sender.send(Err(error)));
+                }
             }
-            lock(&this.execs.all).remove(&key);
-            this.io_thread
-                .run(move || remove_dir(&dir))
-                .await
-                .unwrap_or(());
+
+            let removal = this.io_thread.run(move || remove_dir(&dir));
+            removal.await.unwrap_or(());
+            this.drop_when_idle(key).await;
         });
+
         let started = started
             .await
             .unwrap_or_else(|closed| Err(io::Error::other(closed)));
-        started.map_err(failed)
+        started.map_err(start_error)
     }
 
-    async fn spawn_exec(&self, dir: PathBuf, launch: Launch) -> io::Result<ProcessId> {
-        let [stdout, stderr] = STREAMS.map(|name| Some(dir.join(name)));
-        let create = move || {
-            fs::DirBuilder::new().mode(0o700).create(dir)?;
-            launch
-                .file
-                .map_or(Ok(()), |(path, text)| fs::write(path, text))
-        };
-        self.io_thread
-            .run(create)
-            .await
-            .map_err(io::Error::other)??;
-        self.processes
-            .start(Command {
-                stdout,
-                stderr,
-                ..launch.command
-            })
-            .await
+    /// Gives the streams of `command`, which starts a one-off run, to a session.
+    pub(crate) fn attach_run(&self, task: TaskId, streams: Streams, command: &mut Command) {
+        let key = (task, RUN_SESSION);
+        streams.connect(command);
+        self.execs.add(key, None, streams, self.clock.now());
+
+        let this = self.clone();
+        self.execs
+            .tasks
+            .spawn(async move { this.drop_when_idle(key).await });
     }
 
-    /// Returns when the program has ended and its client has stopped asking.
+    async fn spawn_exec(
+        &self,
+        dir: PathBuf,
+        file: Option<(PathBuf, String)>,
+        command: Command,
+    ) -> io::Result<ProcessId> {
+        if let Some((path, text)) = file {
+            let create = move || {
+                fs::DirBuilder::new().mode(0o700).create(dir)?;
+                fs::write(path, text)
+            };
+            let created = self.io_thread.run(create).await;
+            created.map_err(io::Error::other)??;
+        }
+        self.processes.start(command).await
+    }
+
+    /// Returns when the program has ended. Kills it if its client stops asking.
     async fn supervise_exec(&self, key: Key, process: ProcessId, mark: &str) {
         let mut ending = Box::pin(self.processes.wait(process));
-        let end = loop {
-            let ended = self.clock.timeout(CHECK_INTERVAL, &mut ending).await;
-            match (ended, self.check_exec(key).await) {
-                (Ok(exit), _) => break Ok(exit.code.unwrap_or(128 + exit.signal.unwrap_or(0))),
-                (Err(_), Ok(())) => {}
-                (Err(_), Err(error)) => {
-                    // In a container, programs such as `su` remove the marker.
-                    if let Err(error) = self.processes.kill_descendants(process).await {
-                        tracing::warn!(%process, %error, "cannot kill an `exec` process");
-                    }
-                    self.kill_marked(mark).await;
-                    self.kill(process);
-                    ending.await;
-                    break Err(error);
+        let exit = tokio::select! {
+            biased; // A program that has ended needs no kill.
+            exit = &mut ending => exit,
+            () = self.wait_until_idle(key) => {
+                // In a container, programs such as `su` remove the marker.
+                if let Err(error) = self.processes.kill_descendants(process).await {
+                    tracing::warn!(%process, %error, "cannot kill an `exec` process");
                 }
+                self.kill_marked(mark).await;
+                self.kill(process);
+                ending.await
             }
         };
         self.kill_marked(mark).await;
-        let is_killed = end.is_err();
-        lock(&self.execs.all).entry(key).and_modify(|exec| {
-            exec.output_bytes = if is_killed { 0 } else { exec.output_bytes };
-            exec.input = None;
-            exec.end = Some(end);
-        });
-        if is_killed {
-            let dir = self.exec_dir(key);
-            self.io_thread
-                .run(move || remove_dir(&dir))
-                .await
-                .unwrap_or(());
-        }
-        while !self.is_exec_idle(key) {
-            self.clock.sleep(IDLE_MAX / 10).await;
-        }
+        self.execs.finish(key, exit);
     }
 
-    fn is_exec_idle(&self, key: Key) -> bool {
-        let asked = lock(&self.execs.all).get(&key).map(|exec| exec.asked);
-        asked.is_none_or(|asked| self.clock.now() >= asked.plus(IDLE_MAX))
+    async fn drop_when_idle(&self, key: Key) {
+        self.wait_until_idle(key).await;
+        self.execs.remove(key);
     }
 
-    /// An error if the program must be killed.
-    async fn check_exec(&self, key: Key) -> Result<(), Error> {
-        if self.is_exec_idle(key) {
-            return Err(not_found(key.0, key.1));
+    async fn wait_until_idle(&self, key: Key) {
+        let last_request = || lock(&self.execs.all).get(&key).map(|it| it.last_request);
+        while last_request().is_some_and(|last| self.clock.now() < last.plus(IDLE_MAX)) {
+            self.clock.sleep(IDLE_CHECK_INTERVAL).await;
         }
-        let files = STREAMS.map(|name| self.exec_dir(key).join(name));
-        let measure = move || {
-            files
-                .iter()
-                .flat_map(fs::metadata)
-                .map(|file| file.len())
-                .sum()
-        };
-        let bytes: u64 = self.io_thread.run(measure).await.unwrap_or(0);
-        let mut all = lock(&self.execs.all);
-        all.entry(key).and_modify(|exec| exec.output_bytes = bytes);
-        let total: u64 = all.values().map(|exec| exec.output_bytes).sum();
-        // A program with little output is not killed because of another one.
-        if total > OUTPUT_BYTES_MAX && bytes > PAGE_BYTES_MAX {
-            let message = format!(
-                "the command was killed: a worker keeps only {} MiB of output",
-                OUTPUT_BYTES_MAX >> 20
-            );
-            return Err(Error::new(Code::Conflict, message).hint("write the output to a volume"));
-        }
-        Ok(())
     }
 
     /// Passes input to a program, and waits a moment for one that does not take all of it.
     pub(crate) async fn write_exec(
         self,
         key: Key,
-        part: ExecInput,
+        mut part: ExecInput,
     ) -> Result<ExecInputWritten, Error> {
         let data = STANDARD.decode(&part.data_base64).ok();
         let Some(data) = data.filter(|data| data.len() <= INPUT_BYTES_MAX) else {
@@ -276,55 +347,59 @@ impl ProcessExecutor {
                 format!("`data_base64` must be base64 of at most {INPUT_BYTES_MAX} bytes");
             return Err(Error::new(Code::InvalidArgument, message));
         };
+
         let end = part.offset.saturating_add(data.len() as u64);
-        let deadline = self.clock.now().plus(INPUT_WAIT_MAX);
+        let deadline = self.clock.now().plus(WAIT_MAX);
+        let (mut pause, longest) = PIPE_BACKOFF;
         loop {
-            let written = self.execs.write(key, &part, &data)?;
-            if written.closed || written.offset >= end || self.clock.now() >= deadline {
+            let now = self.clock.now();
+            let written = self.execs.request(key, now, |it| it.write(&part, &data))?;
+            if written.closed || written.offset >= end || now >= deadline {
                 return Ok(written);
             }
-            self.clock.sleep(INPUT_PAUSE).await;
+
+            part.terminal = None;
+            self.clock.sleep(pause).await;
+            pause = (pause + pause / 4).min(longest);
         }
     }
 
+    /// Returns the output after `offsets`, and waits a moment if there is none.
     pub(crate) async fn read_exec(&self, key: Key, offsets: [u64; 2]) -> Result<ExecOutput, Error> {
-        // Before the files are read: after the end they are complete.
-        let end = lock(&self.execs.all).get_mut(&key).map(|exec| {
-            exec.asked = self.clock.now();
-            exec.end.clone()
-        });
-        let code = end.ok_or_else(|| not_found(key.0, key.1))?.transpose()?;
-        let dir = self.exec_dir(key);
-        let read = move || {
-            let [out, err] = [0, 1].map(|at| page(&dir.join(STREAMS[at]), offsets[at]));
-            let (out, err) = (out?, err?);
-            Ok(ExecOutput {
-                exit_code: code.filter(|_| (out.len().max(err.len()) as u64) < PAGE_BYTES_MAX),
-                stdout_base64: STANDARD.encode(out),
-                stderr_base64: STANDARD.encode(err),
-            })
-        };
-        let read = self
-            .io_thread
-            .run(read)
-            .await
-            .unwrap_or_else(|closed| Err(io::Error::other(closed)));
-        read.map_err(|error| Error::new(Code::Conflict, format!("cannot read the output: {error}")))
+        let began = self.clock.now();
+        let activity = self
+            .execs
+            .request(key, began, |session| Ok(Arc::clone(&session.activity)))?;
+        // A waiting request holds a connection, so a session gets only one of them.
+        let may_wait = Arc::strong_count(&activity) <= 2;
+
+        let (first, longest) = PIPE_BACKOFF;
+        let mut pause = first;
+        loop {
+            let now = self.clock.now();
+            let output = self.execs.request(key, now, |it| it.read(offsets))?;
+            if output.is_some() || !may_wait || now >= began.plus(WAIT_MAX) {
+                return Ok(output.unwrap_or_default());
+            }
+
+            pause = match self.clock.timeout(pause, activity.notified()).await {
+                Ok(()) => first,
+                Err(_) => (pause + pause / 4).min(longest),
+            };
+        }
     }
 
     /// Kills the programs in a task whose attempt has ended: the next task may get its volumes.
     pub(crate) async fn end_execs(&self, task: TaskId) {
         let running = || {
             let all = lock(&self.execs.all);
-            let mut own = all
-                .range((task, 0)..=(task, u64::MAX))
-                .map(|(_, exec)| exec);
-            own.find(|exec| exec.end.is_none())
-                .map(|exec| exec.mark.clone())
+            let own = all.range((task, 0)..=(task, u64::MAX));
+            let mut running = own.filter(|(_, session)| session.exit_code.is_none());
+            running.find_map(|(_, session)| session.mark.clone())
         };
         while let Some(mark) = running() {
             self.kill_marked(&mark).await;
-            self.clock.sleep(CHECK_INTERVAL).await;
+            self.clock.sleep(KILL_CHECK_INTERVAL).await;
         }
     }
 }
@@ -337,14 +412,6 @@ pub(crate) fn not_found(task: TaskId, id: u64) -> Error {
     error.hint("a session is dropped when its worker restarts, or its output is not read for 30 s")
 }
 
-fn page(file: &Path, offset: u64) -> io::Result<Vec<u8>> {
-    let (mut file, mut bytes) = (File::open(file)?, Vec::new());
-    // The offset comes from a client, and the kernel refuses a very large one.
-    if offset >= file.metadata()?.len() {
-        return Ok(bytes);
-    }
-
-    file.seek(SeekFrom::Start(offset))?;
-    file.take(PAGE_BYTES_MAX).read_to_end(&mut bytes)?;
-    Ok(bytes)
+fn start_error(error: io::Error) -> Error {
+    Error::new(Code::Conflict, format!("cannot start the command: {error}"))
 }

@@ -4,13 +4,14 @@
 //! A shell opens the pipe through `/proc` and then becomes the program. With a named pipe instead,
 //! a program that opens `/dev/stdin` after the end of the input would wait forever.
 
-use api_types::exec::ExecInputWritten;
+use api_types::exec::{ExecInputWritten, INPUT_BYTES_MAX, TerminalSize};
 use base::error::{Code, Error};
 use rt::processes::Command;
 use rustix::fs::{OFlags, fcntl_setfl};
 use std::collections::BTreeMap;
 use std::io::{self, PipeReader, PipeWriter, Write};
 use std::os::fd::AsRawFd;
+use std::path::PathBuf;
 
 pub(crate) struct Input {
     /// Keeps the data until the program has opened the pipe.
@@ -23,7 +24,7 @@ pub(crate) struct Input {
 
 impl Input {
     pub(crate) fn new() -> io::Result<Self> {
-        let (reader, writer) = io::pipe()?;
+        let (reader, writer) = large_pipe()?;
         fcntl_setfl(&writer, OFlags::NONBLOCK)?;
         Ok(Input {
             reader,
@@ -33,16 +34,8 @@ impl Input {
     }
 
     /// Makes `command` read this input, which must exist until the command has ended.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "simulated workers run no such programs"
-    )]
     pub(crate) fn connect(&self, command: &mut Command) {
-        let pipe = format!(
-            "/proc/{}/fd/{}",
-            std::process::id(),
-            self.reader.as_raw_fd()
-        );
+        let pipe = path_of(&self.reader).display().to_string();
         let shell = ["/bin/sh", "-c", r#"exec /usr/bin/env -- "$@" <"$0""#, &pipe];
         let odd = odd_variables(&command.env);
         let front = Vec::from_iter(shell.map(str::to_owned).into_iter().chain(odd));
@@ -85,6 +78,46 @@ impl Input {
             closed: self.writer.is_none(),
         })
     }
+}
+
+/// Sends the sizes of a terminal to its shim: rows and columns, each as two bytes, big-endian.
+pub(crate) struct Resizes {
+    reader: PipeReader,
+    writer: PipeWriter,
+}
+
+impl Resizes {
+    pub(crate) fn new() -> io::Result<Self> {
+        let (reader, writer) = io::pipe()?;
+        fcntl_setfl(&writer, OFlags::NONBLOCK)?;
+        Ok(Resizes { reader, writer })
+    }
+
+    pub(crate) fn path(&self) -> PathBuf {
+        path_of(&self.reader)
+    }
+
+    /// A shim that has stopped reading misses the size. So short a write is never split.
+    pub(crate) fn send(&mut self, size: TerminalSize) {
+        let record = [size.rows.to_be_bytes(), size.columns.to_be_bytes()];
+        drop(self.writer.write(record.as_flattened()));
+    }
+}
+
+/// A pipe that holds the data of a whole request, if the kernel's limits allow that.
+pub(super) fn large_pipe() -> io::Result<(PipeReader, PipeWriter)> {
+    let (reader, writer) = io::pipe()?;
+    rustix::pipe::fcntl_setpipe_size(&writer, INPUT_BYTES_MAX).ok();
+    Ok((reader, writer))
+}
+
+/// The path by which another process opens a pipe of this one.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "simulated workers run no such programs"
+)]
+pub(super) fn path_of(pipe: &PipeReader) -> PathBuf {
+    format!("/proc/{}/fd/{}", std::process::id(), pipe.as_raw_fd()).into()
 }
 
 /// The arguments with which `env` restores the variables that a shell drops, such as

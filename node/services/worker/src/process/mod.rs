@@ -16,22 +16,24 @@
 mod cluster_dns;
 pub(crate) mod exec;
 mod exec_input;
-
+pub(crate) mod exec_output;
 mod exit;
 mod health;
 
 use crate::container::key::Key;
 use crate::core::types::RunningAttempt;
 use crate::executor::{CheckFuture, Executor, InputFuture};
+use crate::files::kept_logs::KeptLogs;
 use crate::files::logs::{LogPage, LogQuery};
 use crate::files::secret_files::{SecretDir, SecretFile};
 use crate::files::size_limit::SizeLimits;
 use crate::files::space::full_disk;
-use crate::files::{logs, secret_files, volumes};
+use crate::files::{kept_logs, logs, secret_files, volumes};
 use crate::network::Networking;
-use crate::process::exec::{Execs, Launch};
+use crate::process::exec::{Execs, Launch, Streams};
 use crate::task::types::{ExecutorError, ProcessHandle, Signal};
 use api_types::exec::{ExecInput, ExecOutput, ExecRequest};
+use api_types::logs::KeptLog;
 use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::TaskId;
@@ -80,6 +82,7 @@ pub struct ProcessExecutor {
     /// Number of health checks started.
     checks: Arc<AtomicU64>,
     pub(crate) execs: Execs,
+    pub(crate) kept_logs: KeptLogs,
     /// For tasks with `cluster_dns`.
     pub(crate) networking: Networking,
 }
@@ -96,6 +99,7 @@ impl ProcessExecutor {
             removals: env.io_threads.open("removals"),
             io_threads: env.io_threads.clone(),
             secret_files: SecretDir::new(Path::new(secret_files::BASE), &dir),
+            kept_logs: KeptLogs::new(env, &dir),
             kill_with: KillTrigger::None,
             lease_ms: crate::task::types::millis(knobs.worker_lease),
             dir,
@@ -432,6 +436,12 @@ pub(crate) fn make_dirs(dirs: &[PathBuf]) -> Result<(), ExecutorError> {
     Ok(())
 }
 
+pub(crate) fn make_task_dir(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorError> {
+    make_dirs(&[dir.to_owned()])?;
+    kept_logs::describe(dir, assignment);
+    Ok(())
+}
+
 /// Removes a directory; a missing one is no error.
 pub(crate) fn remove_dir(dir: &Path) {
     match crate::tree::remove(dir) {
@@ -465,8 +475,8 @@ impl Executor for ProcessExecutor {
                 return Err(permanent_error("the service has no command"));
             }
             this.make_volumes(&assignment).await?;
-            let dirs = vec![this.task_dir(assignment.task)];
-            on_io_thread(&this.io_thread, move || make_dirs(&dirs)).await
+            let dir = this.task_dir(assignment.task);
+            on_io_thread(&this.io_thread, move || make_task_dir(&dir, &assignment)).await
         })
     }
 
@@ -607,6 +617,7 @@ impl Executor for ProcessExecutor {
         // If the I/O thread has closed, the worker is stopping, and its next start removes the
         // directory.
         Box::pin(async move {
+            this.kept_logs.keep(task, dir.clone()).await;
             this.removals
                 .run(move || remove_dir(&dir))
                 .await
@@ -626,6 +637,7 @@ impl Executor for ProcessExecutor {
             if let Ok(Err(error)) = rotated {
                 tracing::warn!(%error, "cannot rotate task logs");
             }
+            this.kept_logs.expire().await;
         })
     }
 
@@ -636,7 +648,11 @@ impl Executor for ProcessExecutor {
 
     fn free_space(&self) -> BoxFuture<'static, bool> {
         let (io_thread, dir) = (self.io_thread.clone(), self.dir.join("tasks"));
+        let kept_logs = self.kept_logs.clone();
         Box::pin(async move {
+            if kept_logs.clear().await {
+                return true;
+            }
             match io_thread.run(move || logs::free_space(&dir)).await {
                 Ok(Ok(Some(what))) => {
                     tracing::warn!("the disk is full: {what} to make room for the worker's state");
@@ -659,12 +675,10 @@ impl Executor for ProcessExecutor {
     ) -> BoxFuture<'static, Result<u64, Error>> {
         let (this, task, id) = (self.clone(), assignment.task, self.next_exec());
         Box::pin(async move {
-            if request.terminal.is_some() {
-                let error = Error::new(
-                    Code::Conflict,
-                    "only a command in a container can have a terminal",
-                );
-                return Err(error.hint("run it without --tty"));
+            if request.terminal.is_some() || request.user.is_some() {
+                let message = "only a command in a container can have a terminal or another user";
+                let error = Error::new(Code::Conflict, message);
+                return Err(error.hint("run it without --tty and --user"));
             }
             let command = this.command(&assignment, attempt);
             let mut command = command.map_err(|error| Error::new(Code::Conflict, error.message))?;
@@ -676,7 +690,7 @@ impl Executor for ProcessExecutor {
                 command,
                 mark,
                 file: None,
-                has_input: request.stdin,
+                streams: Streams::new(request.stdin, false)?,
             };
             this.launch_exec((task, id), launch).await
         })
@@ -704,14 +718,22 @@ impl Executor for ProcessExecutor {
         Box::pin(self.clone().measure(roots.collect()))
     }
 
+    fn kept_logs(&self) -> BoxFuture<'static, Vec<KeptLog>> {
+        Box::pin(self.kept_logs.clone().list())
+    }
+
     fn logs(
         &self,
         task: TaskId,
         query: LogQuery,
     ) -> BoxFuture<'static, Result<LogPage, ExecutorError>> {
-        let file = self.task_dir(task).join(query.stream.file_name());
+        let own = self.task_dir(task);
+        let kept = self.kept_logs.dir_of(task);
         let now = self.clock.wall_ms();
-        let read = self.io_thread.run(move || logs::read(&file, &query, now));
+        let read = self.io_thread.run(move || {
+            let dir = if query.is_kept { kept } else { own };
+            logs::read(&dir.join(query.stream.file_name()), &query, now)
+        });
         Box::pin(async move {
             match read.await {
                 Ok(Ok(page)) => Ok(page),

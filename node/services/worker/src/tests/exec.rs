@@ -7,6 +7,7 @@
 use super::assignment;
 use crate::executor::Executor;
 use crate::process::ProcessExecutor;
+use crate::process::exec_output::PAGE_BYTES_MAX;
 use api_types::exec::{ExecInput, ExecOutput, ExecRequest, INPUT_BYTES_MAX};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
@@ -42,7 +43,7 @@ impl TestWorker {
         let request = ExecRequest {
             command,
             stdin,
-            terminal: None,
+            ..ExecRequest::default()
         };
         self.executor.start_exec(task, 1, request).await.unwrap()
     }
@@ -88,16 +89,29 @@ async fn a_program_ends_with_its_exit_code_or_with_128_plus_its_signal() {
 }
 
 #[tokio::test]
-async fn the_exit_code_comes_only_with_the_last_part_of_the_output() {
-    let (worker, page) = (TestWorker::new(), 512 << 10);
-    let script = format!("head -c {page} /dev/zero; echo end");
-    let exec = worker.start(TASK, &script, false).await;
-    let last = worker.end(exec, [page, 0]).await.unwrap();
-    assert_eq!(last, output("end\n", "", 0));
-    let first = worker.executor.exec_output(TASK, exec, [0, 0]).await;
-    let first = first.unwrap();
-    let bytes = STANDARD.decode(first.stdout_base64).unwrap().len() as u64;
-    assert_eq!((bytes, first.exit_code), (page, None));
+async fn output_of_any_size_arrives_in_pages_and_the_exit_code_with_the_last() {
+    let worker = TestWorker::new();
+    let exec = worker.start(TASK, "seq 1000000", false).await;
+    let read = |offset| worker.executor.exec_output(TASK, exec, [offset, 0]);
+
+    let mut received = Vec::new();
+    loop {
+        // The first response is lost, and the client asks again.
+        let lost = read(received.len() as u64).await.unwrap();
+        let output = read(received.len() as u64).await.unwrap();
+        let page = STANDARD.decode(output.stdout_base64).unwrap();
+        assert!(page.starts_with(&STANDARD.decode(lost.stdout_base64).unwrap()));
+        assert!(page.len() <= PAGE_BYTES_MAX);
+
+        received.extend(page);
+        if output.exit_code.is_some() {
+            break;
+        }
+    }
+
+    let expected = String::from_iter((1..=1_000_000).map(|number| format!("{number}\n")));
+    assert!(received == expected.as_bytes());
+    assert_eq!(read(0).await.unwrap_err().code, Code::Conflict);
 }
 
 #[tokio::test]
@@ -109,6 +123,7 @@ async fn a_program_gets_input_of_limited_size_until_it_is_closed() {
             offset: 0,
             data_base64: STANDARD.encode(vec![0; bytes]),
             close: true,
+            terminal: None,
         };
         worker.executor.exec_input(TASK, exec, part)
     };
@@ -128,7 +143,7 @@ async fn a_write_waits_only_for_a_full_pipe_and_then_says_how_far_it_got() {
         let part = ExecInput {
             offset,
             data_base64: STANDARD.encode(vec![0; bytes]),
-            close: false,
+            ..ExecInput::default()
         };
         worker.executor.exec_input(TASK, exec, part)
     };
@@ -159,10 +174,26 @@ async fn a_program_is_killed_with_its_task_and_not_with_another() {
 }
 
 #[tokio::test]
-async fn a_program_with_too_much_output_is_killed() {
+async fn one_task_cannot_take_all_sessions_of_a_worker() {
     let worker = TestWorker::new();
-    let script = "truncate -s 257M /dev/stdout; sleep 1000";
-    let exec = worker.start(TASK, script, false).await;
-    let refusal = worker.end(exec, [1 << 30, 0]).await.unwrap_err();
-    assert!(refusal.message.contains("only 256 MiB"), "{refusal}");
+    let task = Arc::new(assignment(TASK.0, Spec::new("web", &["web"])));
+    worker.executor.prepare(Arc::clone(&task)).await.unwrap();
+    let request = ExecRequest {
+        command: ["sleep", "1000"].map(str::to_owned).to_vec(),
+        ..ExecRequest::default()
+    };
+
+    let refusal = loop {
+        let started = worker
+            .executor
+            .start_exec(Arc::clone(&task), 1, request.clone());
+        if let Err(error) = started.await {
+            break error;
+        }
+    };
+    assert_eq!(refusal.code, Code::Overloaded);
+
+    let other = TaskId(2);
+    worker.start(other, "true", false).await;
+    worker.executor.end_execs(TASK).await;
 }

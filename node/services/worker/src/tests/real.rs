@@ -496,6 +496,7 @@ async fn task_logs_can_be_read_and_followed() {
     worker.wait_for_output(1, "two").await;
     let page = async |task, stream, since: Option<u64>| {
         let query = LogQuery {
+            is_kept: false,
             timestamps: false,
             stream,
             tail: Some(1),

@@ -21,6 +21,7 @@ use proxy::tunnel::Access;
 use proxy::{Backend, Named, Service, Table, WorkerState};
 use rt::Clock;
 use serde::{Deserialize, Serialize};
+use service::routes::HTTP_PORT;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -56,6 +57,8 @@ pub(crate) struct Local {
     /// Ports that this worker has given to its tasks. A published port must not take one while the
     /// task or the machine restarts.
     task_ports: Vec<u16>,
+    /// Whether a task may listen on port 80 of the machine.
+    has_http_port: bool,
 }
 
 impl Local {
@@ -119,6 +122,8 @@ impl Local {
             self.containers
                 .insert(container.address.into(), own.service);
         }
+        self.has_http_port |=
+            own.spec.container.host_network || own.spec.host_ports().contains(&HTTP_PORT);
         if own.container.is_none() && own.spec.image.is_some() {
             self.occupied
                 .extend(own.ports.iter().map(|port| (own.service, *port)));
@@ -304,6 +309,7 @@ impl Catalog {
             worker_addresses: self.worker_addresses(),
             unreachable: self.unreachable.clone(),
             floating_ips: self.floating_ips.iter().map(|ip| ip.address).collect(),
+            is_http_port_taken: local.has_http_port,
             ..Table::default()
         };
         table.remove_ports(&local.task_ports, "used by a task of this worker");
