@@ -124,7 +124,7 @@ fn catalog(state: &ClusterState) -> BTreeMap<String, String> {
         .view
         .services
         .values()
-        .filter(|service| !service.removing)
+        .filter(|service| !service.removing && service.current.spec.one_off.is_none())
     {
         let object = format!("service {}", serde_json::json!(*service.current.spec));
         objects.insert(

@@ -163,7 +163,7 @@ pub(crate) async fn objects(
         .view
         .services
         .values()
-        .filter(|service| !service.removing)
+        .filter(|service| !service.removing && service.current.spec.one_off.is_none())
     {
         objects.insert(format!(
             "service {}",

@@ -5,8 +5,9 @@
 //!   users --route or port--> proxy --> web --name--> proxy --tunnel--> db
 //! ```
 //!
-//! Reading order: `operator`, with `transfers` for volumes; `repair`, what it does after the
-//! faults; `users`. The model is [`workloads::stacks`], and tasks are in [`crate::traffic`].
+//! Reading order: `operator`, with `transfers` for volumes and `one_off`; `repair`, what it does
+//! after the faults; `users`. The model is [`workloads::stacks`], and tasks are in
+//! [`crate::traffic`].
 //! `kills` interrupts busy workers, and `reports` checks what the managers record about tasks.
 //! `images` checks what is pulled before a task stops, and what is kept for a failover.
 //! `releases` checks how releases end, and `old_cli` deploys before an upgrade.
@@ -15,6 +16,7 @@ pub(crate) mod builtin;
 mod images;
 mod kills;
 pub(crate) mod old_cli;
+mod one_off;
 mod operator;
 mod releases;
 mod repair;

@@ -67,6 +67,7 @@ enum Step {
     RollBackStack,
     StopStack,
     ApplyTwice,
+    Run,
     Drain,
     Label,
     RestartWorker,
@@ -81,7 +82,8 @@ enum Step {
     Import,
 }
 
-const OF_SERVICES: [(Step, u32); 18] = [
+const OF_SERVICES: [(Step, u32); 19] = [
+    (Step::Run, 3),
     (Step::RollBackStack, 2),
     (Step::StopStack, 1),
     (Step::ApplyTwice, 1),
@@ -290,6 +292,7 @@ impl Operator {
             }
             Step::RollBackStack => self.roll_back_stack(stack, rng).await?,
             Step::StopStack => self.stop_stack(stack, rng).await?,
+            Step::Run => self.run_once(name, rng).await?,
             Step::ApplyTwice => {
                 // The release of the older file may be the last to arrive.
                 self.may_drift.set(true);

@@ -17,6 +17,7 @@ impl Operator {
         let wanted = self.model().wanted.clone();
         let refused = "stack_differs: the operator's requests fail";
         self.repair_workers().await.ok_or(refused)?;
+        self.remove_runs().await.ok_or(refused)?;
         self.repair_volumes().await.ok_or(refused)?;
         wanted
             .keys()

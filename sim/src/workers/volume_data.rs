@@ -27,7 +27,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use worker::files::volumes::{FILES, make};
 use worker_protocol::assignment::Assignment;
 use workloads::stacks::volumes::{Files, Volumes};
-use workloads::stacks::{EDIT_LABEL, is_own};
+use workloads::stacks::{EDIT_LABEL, RUN_VARIABLE, is_own};
 
 /// The file that each write changes in place. Snapshots copy one of this size in two passes.
 const TABLE_BYTES: usize = 9 << 10;
@@ -151,7 +151,10 @@ impl VolumeData {
         mounts: TaskMounts,
     ) -> Result<TaskVolumes, String> {
         let data = self.clone();
-        if !assignment.spec.labels.contains_key(EDIT_LABEL) || !is_own(&assignment.spec.name) {
+        let spec = &assignment.spec;
+        let is_generated =
+            spec.labels.contains_key(EDIT_LABEL) || spec.env.contains_key(RUN_VARIABLE);
+        if !is_generated || !is_own(&spec.name) {
             return Ok(TaskVolumes {
                 data,
                 places: Vec::new(),

@@ -273,6 +273,8 @@ impl Model<'_> {
             Id::MoveVolume => self.on(role, kind, name).min(Either),
             Id::StartImport => self.reference(role, kind, name, Either),
             _ if kind == "key" => self.on(role, kind, key_prefix(request)),
+            // Only the worker knows whose log it is. Those of others are `not_found`.
+            Id::ShowKeptLog => Either,
             // The manager may not know the task.
             _ if request.route.path.starts_with("/v1/tasks/") => self
                 .on(role, kind, text(&request.referent["service"]))
@@ -316,8 +318,11 @@ impl Model<'_> {
                 .map(|change| self.change(change))
                 .fold(Allowed, Ord::min),
             ExtraPermission::Exec => {
-                let on_service =
-                    |extra| self.on(extra, "service", text(&request.referent["service"]));
+                let service = match request.route.id {
+                    Id::RunService => name,
+                    _ => text(&request.referent["service"]),
+                };
+                let on_service = |extra| self.on(extra, "service", service);
                 on_service("exec")
                     .min(on_service("host-commands"))
                     .min(Either)

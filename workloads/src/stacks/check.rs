@@ -1,6 +1,6 @@
 //! Compares the processes that really ran with the files that asked for them.
 
-use super::{Definition, PASSWORD, Role, Stacks, is_own};
+use super::{Definition, PASSWORD, RUN_VARIABLE, Role, Stacks, is_own};
 use crate::injected::{FaultKind, InjectedFaults};
 use crate::ledger::{DONE, KILLED, Launch, STOPPED, TaskProcess};
 use base::types::TaskId;
@@ -62,6 +62,9 @@ impl Stacks {
             let service = self.definition_of(&process.1);
             let service = service.ok_or("process_differs: it has no known revision")?;
             self.check_start(service, process)?;
+            if process.1.spec.one_off.is_some() {
+                return check_one_off(process, all);
+            }
             self.check_dependency(service, process.0.started, all)?;
             check_restart(process, all)?;
             self.check_job(service, &process.0, all, observed)?;
@@ -134,6 +137,7 @@ impl Stacks {
             |it: &Definition| it.name() == service.name() && it.revision >= service.revision;
         let found = all
             .iter()
+            .filter(|(_, launch)| launch.spec.one_off.is_none())
             .filter(move |(_, launch)| self.definition_of(launch).is_some_and(is_later));
         found.map(|(run, _)| run)
     }
@@ -145,6 +149,10 @@ impl Stacks {
             name => format!("{stack}-{name}"),
         });
         let hostname = format!("{}-{}-{}", run.host, run.slot, run.task);
+        let one_off = spec.one_off.as_ref();
+        let name = one_off.map_or(&spec.name, |run| &run.service);
+        let has_same_command = one_off.is_none_or(|run| run.has_same_command);
+        let has_health = service.has_health && one_off.is_none();
         for (what, is_right) in [
             (
                 "hostname",
@@ -153,14 +161,21 @@ impl Stacks {
                     .as_ref()
                     .is_none_or(|name| *name == hostname),
             ),
-            ("name", spec.name == service.name()),
-            ("command", spec.command == service.command),
+            ("name", *name == service.name()),
+            (
+                "entrypoint",
+                spec.command.first() == service.command.first(),
+            ),
+            (
+                "command",
+                !has_same_command || spec.command == service.command,
+            ),
             ("networks", spec.networks() == service.full_networks()),
             (
                 "volumes",
                 volumes.eq(spec.volumes.iter().map(|mount| &*mount.volume)),
             ),
-            ("health check", spec.health.is_some() == service.has_health),
+            ("health check", spec.health.is_some() == has_health),
             ("worker", service.avoids.as_ref() != Some(&run.host)),
         ] {
             ensure!(is_right, "process_differs: wrong {what}");
@@ -287,6 +302,23 @@ impl Stacks {
         );
         Ok(())
     }
+}
+
+/// One request has at most one process, whatever fails, and that serves nobody.
+fn check_one_off((_, launch): &Process, all: &[Process]) -> Result<(), Failure> {
+    let request = launch.spec.env.get(RUN_VARIABLE);
+    let same = all
+        .iter()
+        .filter(|(_, other)| other.spec.env.get(RUN_VARIABLE) == request);
+    ensure!(
+        same.count() == 1,
+        "job_runs_twice: a one-off run was repeated"
+    );
+
+    let has_traffic =
+        !launch.spec.port_targets().is_empty() || !launch.spec.container.aliases.is_empty();
+    ensure!(!has_traffic, "process_differs: a one-off run gets traffic");
+    Ok(())
 }
 
 /// Checks the backoff and the limit of restarts before a process.

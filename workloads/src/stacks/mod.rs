@@ -24,6 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const STACKS: [&str; 2] = ["shop", "blog"];
 /// The secret that the operator updates by hand. Files call it external.
 pub const PASSWORD: &str = "shop-password";
+/// An environment variable with another value in each request for a one-off run.
+pub const RUN_VARIABLE: &str = "RUN";
 /// Every secret value begins with this, so that one search of a disk finds them all.
 pub const SECRET_MARK: &str = "clear.text.of.";
 
