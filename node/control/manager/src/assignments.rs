@@ -99,6 +99,20 @@ pub fn preparations(fleet: &Fleet, worker: WorkerId) -> Preparations {
             }
         }
     }
+
+    let services = hosted.iter().filter_map(|id| view.services.get(id));
+    let stacks = services.filter_map(|service| service.current.spec.stack.as_deref());
+    for spec in BTreeSet::from_iter(stacks)
+        .into_iter()
+        .flat_map(|stack| fleet.specs_in_history(stack))
+    {
+        let secret = &spec.container.registry_secret;
+        let image = spec.image.clone().map(|image| (image, secret.clone()));
+        found
+            .released_images
+            .extend(image.filter(|it| !found.retained_images.contains(it)));
+    }
+
     for service in view.services.values().filter(|service| view.runs(service)) {
         for known in &service.preparations {
             if known.key.worker == Some(worker) {

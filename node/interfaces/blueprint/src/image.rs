@@ -67,7 +67,7 @@ impl Inspection {
             for target in image.into_iter().flat_map(|image| &image.volumes) {
                 if !compose::is_mounted(spec, target) {
                     spec.volumes
-                        .push(compose::anonymous_volume(&spec.name, target));
+                        .push(service::volume_names::anonymous_volume(&spec.name, target));
                 }
             }
         }

@@ -27,6 +27,10 @@ pub struct ApplyRequest {
     /// Services that stay as they are in any case, because their profile is not enabled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inactive: Vec<String>,
+    /// Whether a service may get other files where it has the volume of a project directory, or
+    /// writes to a host path. Otherwise that is refused.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub switch_mounts: bool,
     /// Whether a failure leaves the stack as it is. Otherwise it returns to the previous release.
     #[serde(default, skip_serializing_if = "is_default")]
     pub no_rollback: bool,

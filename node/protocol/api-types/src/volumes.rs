@@ -60,6 +60,9 @@ pub struct VolumeInfo {
     /// The stack that owns it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
+    /// The pinned images of the last removed services that have written to it, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub last_images: Vec<String>,
     /// Absent for a local volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<VolumeReplication>,

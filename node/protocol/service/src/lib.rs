@@ -54,6 +54,7 @@ pub mod traffic;
 pub mod units;
 pub mod uploaded;
 pub mod upstreams;
+pub mod volume_names;
 
 pub use spec::Spec;
 pub use task::{Desired, State};

@@ -7,7 +7,7 @@
 
 use crate::Spec;
 use crate::check::NAME_LEN_MAX;
-use crate::container::ImageHealth;
+use crate::container::{ImageHealth, is_below};
 use crate::spec::{Mount, Placement, Resources, Restart, RestartCondition};
 use base::types::ServiceId;
 use schemars::JsonSchema;
@@ -92,11 +92,6 @@ impl Spec {
     /// The specification of the run `id` of this service. The slot of its task selects the volumes
     /// that each replica has for itself.
     pub fn for_run(&self, id: ServiceId, options: &RunOptions) -> Spec {
-        let shared = |mount| Mount {
-            shared: true,
-            ..mount
-        };
-
         let mut run = Spec {
             stack: self.stack.clone(),
             one_off: Some(Box::new(OneOff {
@@ -124,7 +119,7 @@ impl Spec {
                 with_volumes: self.placement.with_volumes.clone(),
                 ..Placement::default()
             },
-            volumes: self.volumes.iter().cloned().map(shared).collect(),
+            volumes: self.run_volumes(),
             lease: self.lease,
             secrets: self.secrets.clone(),
             upstreams: self.upstreams.clone(),
@@ -148,6 +143,28 @@ impl Spec {
             };
         }
         run
+    }
+
+    /// As in Docker Compose, a run sees the files of the image in place of an anonymous volume. Inside
+    /// another mount that is not possible, so there it may read the volume.
+    fn run_volumes(&self) -> Vec<Mount> {
+        let container = &self.container;
+        let targets = self.volumes.iter().map(|mount| &mount.target);
+        let targets = targets
+            .chain(container.binds.iter().map(|bind| &bind.target))
+            .chain(container.archives.iter().map(|archive| &archive.target))
+            .chain(&container.secret_dirs);
+
+        let mounts = self.volumes.iter().filter_map(|mount| {
+            let is_anonymous = mount.is_anonymous(&self.name);
+            let is_nested = targets.clone().any(|outer| is_below(&mount.target, outer));
+            (!is_anonymous || is_nested).then(|| Mount {
+                shared: true,
+                read_only: mount.read_only || is_anonymous,
+                ..mount.clone()
+            })
+        });
+        mounts.collect()
     }
 
     /// The words at the beginning of `command` that replace the image's entrypoint. None if the

@@ -15,6 +15,9 @@ pub struct Preparations {
     /// Images to which the worker's services can return, each with the name of its registry secret.
     /// The worker keeps them, but does not pull them.
     pub retained_images: BTreeSet<(String, Option<String>)>,
+    /// The same for older releases. The worker keeps these while it has disk space.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub released_images: BTreeSet<(String, Option<String>)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub image_sources: Vec<ImageSource>,
 }

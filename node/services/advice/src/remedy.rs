@@ -270,8 +270,7 @@ fn zone_spread(spec: &Spec, zones: Zones) -> Vec<String> {
 /// The targets of a cache's volumes, if all of them are anonymous: `docker compose down` would
 /// abandon these files too.
 pub fn cache_paths(spec: &Spec) -> Vec<String> {
-    let is_anonymous =
-        |mount: &Mount| mount.volume == compose::anonymous_volume(&spec.name, &mount.target).volume;
+    let is_anonymous = |mount: &Mount| mount.is_anonymous(&spec.name);
     if !matches!(State::of(spec), State::Cache | State::MaybeCache)
         || !spec.volumes.iter().all(is_anonymous)
     {

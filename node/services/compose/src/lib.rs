@@ -18,7 +18,7 @@ pub use keys::{default_files, override_of};
 
 use crate::project::{Project, Stack};
 use base::tolerant::UnknownFields;
-pub use keys::volumes::{anonymous_volume, is_mounted};
+pub use keys::volumes::is_mounted;
 pub use keys::worker_paths::set_path_volumes;
 use serde::Deserialize;
 use service::spec::Spec;

@@ -100,6 +100,7 @@ pub struct Stack {
     pub without_update_order: Vec<String>,
     /// The writable directories of the project, by the names of their volumes.
     pub data_dirs: BTreeMap<String, DataDir>,
+    pub missing_dirs: Vec<MissingDir>,
     /// The services whose `pull_policy` asks for the newest image of their tag, each with the age
     /// in milliseconds from which it does so.
     pub pull_after_ms: BTreeMap<String, u64>,
@@ -191,6 +192,21 @@ pub struct DataDir {
     pub path: String,
     /// Whether `x-data-dirs` lists it, so that nobody expects local edits to arrive.
     pub is_declared: bool,
+    /// Its files that are also mounted by themselves, as configuration. Relative to it.
+    pub separate_files: Vec<String>,
+}
+
+/// A read-only directory that this checkout of the project lacks, such as one that Git ignores.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MissingDir {
+    pub service: String,
+    pub source: String,
+    pub target: String,
+}
+
+/// Whether a file only keeps an empty directory in Git.
+pub fn is_placeholder(name: &str) -> bool {
+    [".gitignore", ".gitkeep", ".keep"].contains(&name)
 }
 
 /// How the image of a service is built.

@@ -213,6 +213,12 @@ pub struct Service {
     /// Why the last rollout was paused or rolled back instead of stopping a task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preparation_error: Option<String>,
+    /// Whether a release has declared that it runs once, as a migration does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_job: bool,
+    /// While it is stopped: the services that depend on it. Its tasks stop after theirs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stops_after: Vec<ServiceId>,
 }
 
 /// A request to a worker to get ready for a task that does not exist yet. It reserves nothing.
@@ -302,6 +308,9 @@ pub struct Volume {
     /// Its owner: the stack for which it was created, or else that of its first task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
+    /// The pinned images of the last removed services that have written to it, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub last_images: Vec<String>,
 }
 
 /// The making of a new copy of a volume, which replaces the old one when it is complete.
@@ -541,6 +550,8 @@ impl Service {
             breaker_resets: 0,
             preparations: Vec::new(),
             preparation_error: None,
+            is_job: false,
+            stops_after: Vec::new(),
         }
     }
 

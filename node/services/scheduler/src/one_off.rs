@@ -4,6 +4,7 @@
 use super::change::Change;
 use super::model::{ClusterView, Service, Task};
 use super::reconcile::Round;
+use super::slots::is_drained;
 use service::{Desired, State};
 
 /// A run that has found no worker by then is cancelled, milliseconds. It must not start hours
@@ -23,9 +24,39 @@ impl ClusterView {
                 && self.tasks.of_service(other.id).any(Task::is_occupying)
         })
     }
+
+    /// Whether `task` is in the middle of work that ends by itself: a job, a scheduled run or a
+    /// one-off run. Stopping it would leave that work half done.
+    pub fn is_running_job(&self, task: &Task) -> bool {
+        let service = self.services.get(&task.service);
+        service.is_some_and(|service| service.is_job || service.current.spec.is_occasional())
+            && task.is_live()
+            && !task.restarting
+            && matches!(task.state, State::Starting | State::Running)
+    }
 }
 
 impl Round<'_> {
+    /// Whether a drain wants `task` to leave now. It waits for a running job, and so do the tasks
+    /// that share a volume with one: they could not start elsewhere before its end.
+    pub(super) fn must_drain(&mut self, task: &Task) -> bool {
+        let view = self.view;
+        let Some(worker) = task.worker.filter(|_| is_drained(view, task)) else {
+            return false;
+        };
+
+        let has_volume = |name: &String| task.volumes.iter().any(|own| own.volume == *name);
+        let waits = view.tasks.of_worker(worker).any(|other| {
+            let mut volumes = other.volumes.iter();
+            (other.id == task.id || volumes.any(|mount| has_volume(&mount.volume)))
+                && view.is_running_job(other)
+        });
+        if waits {
+            self.check_every_pass();
+        }
+        !waits
+    }
+
     /// The deadlines count from time stamps, not from the leader's election. After a restore from a
     /// backup, they have passed.
     pub(super) fn check_one_off(&mut self, service: &Service, task: Option<&Task>) {

@@ -191,12 +191,7 @@ impl<'a> Round<'a> {
             return;
         }
         if service.current.spec.stopped {
-            // The tasks are not removed, so their logs stay, and a completed job stays done.
-            let tasks = slots.values().flatten();
-            for task in tasks.filter(|task| task.desired == Desired::Run && !task.state.is_end()) {
-                self.set_desired(task, Desired::Stop);
-            }
-            return;
+            return self.stop_service(service, slots);
         }
 
         let before = self.changes.len();
@@ -230,6 +225,27 @@ impl<'a> Round<'a> {
                 return;
             }
             stage(self, service, &wanted);
+        }
+    }
+
+    /// The tasks are not removed, so their logs stay, and a completed job stays done.
+    fn stop_service(&mut self, service: &Service, slots: &Slots<'a>) {
+        let view = self.view;
+        let dependents = service.stops_after.iter();
+        let mut dependents = dependents.filter_map(|id| view.services.get(id));
+        let is_needed = dependents.any(|dependent| {
+            let mut tasks = view.tasks.of_service(dependent.id);
+            dependent.current.spec.stopped
+                && tasks.any(|task| task.state.is_on_worker() && !task.is_lost())
+        });
+
+        let tasks = slots.values().flatten();
+        for task in tasks.filter(|task| task.desired == Desired::Run && !task.state.is_end()) {
+            if is_needed && task.is_available() {
+                self.check_every_pass();
+            } else {
+                self.set_desired(task, Desired::Stop);
+            }
         }
     }
 

@@ -301,7 +301,7 @@ impl<'a> Round<'a> {
                 continue;
             };
             let chosen = moves.iter().any(|chosen| chosen.number == slot.number);
-            if !chosen && (is_drained(self.view, task) || self.is_handed_over(service, task)) {
+            if !chosen && (self.must_drain(task) || self.is_handed_over(service, task)) {
                 let kept = service.spec_of(task.version).is_some();
                 let version = if kept { task.version } else { current };
                 if policy.start_first || !starts_first(self.view, service, task) {

@@ -9,7 +9,6 @@ use super::filter::Requirements;
 use super::model::{ClusterView, LeaderContext, Task, Volume, Worker};
 use super::reconcile::Round;
 use super::replicas::ReplicaSet;
-use super::slots::is_drained;
 use super::usage::ClusterUsage;
 use base::types::WorkerId;
 use service::Desired;
@@ -149,7 +148,7 @@ impl Round<'_> {
             .shutdown_ms
             .map(|ms| ms.saturating_add(HANDOVER_MS_MAX));
         // Without a lease, a task that has lost its storage is marked lost instead.
-        let must_leave = is_drained(view, task)
+        let must_leave = self.must_drain(task)
             || worker.storage_error.is_some()
             || task.needs_lease && view.has_lost_storage(task)
             || deadline_ms.is_some_and(|ms| !self.is_due(ms));

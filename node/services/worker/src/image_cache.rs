@@ -27,6 +27,8 @@ const IDLE_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// Why managers want a worker to keep an image. A greater need displaces a smaller one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ImagePriority {
+    /// An older release of a stack has it. It is deleted as soon as its space is needed.
+    History,
     /// It was uploaded recently, and no service uses it yet.
     Upload,
     /// A service may fail over to this worker.
@@ -77,7 +79,9 @@ impl DiskSpace {
     pub fn shortfall(&self, need: ImagePriority, bytes: u64) -> Usage {
         let mut wanted = self.reserve();
         let margin = match need {
-            ImagePriority::Upload | ImagePriority::Standby => wanted.bytes / 4,
+            ImagePriority::History | ImagePriority::Upload | ImagePriority::Standby => {
+                wanted.bytes / 4
+            }
             ImagePriority::Rollback | ImagePriority::Current => 0,
         };
         wanted.bytes = wanted.bytes.saturating_add(margin).saturating_add(bytes);
@@ -141,6 +145,12 @@ impl<K: Ord + Clone> Cache<K> {
                 sweep.delete(image);
             }
         }
+        for image in self.oldest_first(Some(ImagePriority::History)) {
+            if image.idle >= idle_min && !sweep.has_freed(goal) {
+                sweep.delete(image);
+            }
+        }
+
         // On a full disk, standby images are the only way to fail over. So they yield only to an
         // image that is needed more, and only if that makes enough room. Unused uploads go first.
         if let Trigger::Pull { need, .. } = trigger {

@@ -127,6 +127,17 @@ pub(crate) fn unpack(
         if index == 0 && new_name.is_some() && destination.ends_with('/') && !is_dir {
             return Err(about(path, invalid("there is no such directory")));
         }
+        // The next copy to the same destination would follow the link, wherever it leads.
+        if source.is_some()
+            && entry.header().entry_type().is_symlink()
+            && names.len() == 1
+            && top.as_deref() != Some(".".as_ref())
+        {
+            return Err(about(
+                &original,
+                invalid("it is a link: copy the path to which it points"),
+            ));
+        }
         create(dir.as_fd(), &names, &mut entry, owner).map_err(|error| about(&original, error))?;
         budget.set(HEADERS_BYTES_MAX);
     }

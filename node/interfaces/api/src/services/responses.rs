@@ -250,6 +250,7 @@ pub(crate) fn volume_info(fleet: &Fleet, users: &VolumeUsers, volume: &Volume) -
         failure: volume.failure.clone(),
         worker_path: volume.worker_path.clone(),
         stack: volume.stack.clone(),
+        last_images: volume.last_images.clone(),
         replication: crate::volumes::replicas::replication(&fleet.view, volume),
         transfer: volume
             .transfer

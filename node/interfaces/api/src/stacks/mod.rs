@@ -19,7 +19,7 @@ use api_types::stacks::{
 use base::error::{Code, Error};
 use base::feature_level;
 use base::records::{CommandResult, EntryContext, Refused};
-use fleet::stack::plan::{self, Orphans, Plan};
+use fleet::stack::plan::{self, ApplyOptions, Plan};
 use fleet::stack::{Stack, Submission};
 use fleet::{Command, Fleet};
 use manager::dry_run::refusal_error;
@@ -36,11 +36,12 @@ pub(crate) async fn apply(call: ApiRequest, body: ApplyRequest) -> Result<Releas
 
     let stack = call.required(&STACK);
     let make_plan = |fleet: &Fleet| {
-        let orphans = Orphans {
-            are_removed: body.remove_orphans,
+        let options = ApplyOptions {
+            remove_orphans: body.remove_orphans,
             inactive: &body.inactive,
+            switch_mounts: body.switch_mounts,
         };
-        let mut plan = plan::apply(fleet, &stack, body.services.clone(), orphans)?;
+        let mut plan = plan::apply(fleet, &stack, body.services.clone(), options)?;
         plan.submission.commit.clone_from(&body.commit);
         plan.submission.no_rollback = body.no_rollback;
         plan.submission.timeout_ms = body.release_timeout_ms.unwrap_or(TIMEOUT_MS);

@@ -144,8 +144,12 @@ tasks and removed services for up to 7 days.")]
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct Logs {
-    /// Service, stack, service slot (web.1) or task ID
-    #[arg(value_name = "NAME|NAME.SLOT|TASK")]
+    /// Service, stack, service slot (web.1) or task ID [default: the stack of this directory]
+    #[arg(
+        value_name = "NAME|NAME.SLOT|TASK",
+        default_value = "",
+        hide_default_value = true
+    )]
     pub name: String,
     /// Whether `name` is a stack, also if a service has that name.
     #[arg(skip)]
@@ -347,6 +351,9 @@ pub struct Exec {
     /// Allocate a pseudo-TTY, such as for a shell with -it; requires a container
     #[arg(long, short, conflicts_with = "all")]
     pub tty: bool,
+    /// Allocate no pseudo-TTY, which is the default
+    #[arg(long, short = 'T', conflicts_with = "tty", hide = true)]
+    pub no_tty: bool,
     /// Run in all running tasks of the service; each line starts with service, slot and node
     #[arg(long, short)]
     pub all: bool,

@@ -40,24 +40,36 @@ pub(super) async fn run(
         keep_owners: options.archive,
     };
 
-    let task = session::find_task(name, remote).await?;
-    let start = || Session::start(Call::<StartCopy>::new().body(&request), task, remote);
+    let tasks = if upload && name.parse::<u64>().is_err() {
+        let all = session::running_tasks(name, remote).await?;
+        Vec::from_iter(all.iter().map(|task| task.id))
+    } else {
+        vec![session::find_task(name, remote).await?]
+    };
+    if tasks.len() > 1 && source == STREAM {
+        let message = format!("{name} has several tasks, and the input can be read only once");
+        return Err(Error::usage(message, format!("name one, as in {name}.1")));
+    }
+
+    let start = |task| Session::start(Call::<StartCopy>::new().body(&request), task, remote);
     if upload {
-        let archive = match source.as_str() {
-            STREAM => context.take_input(),
-            path => (context.copier.pack)(path).map_err(local_error)?,
-        };
-        send(start().await?, archive, context).await?;
+        for task in &tasks {
+            let archive = match source.as_str() {
+                STREAM => context.take_input(),
+                path => (context.copier.pack)(path).map_err(local_error)?,
+            };
+            send(start(*task).await?, archive, context).await?;
+        }
     } else if destination == STREAM {
         let print = |bytes: &[u8]| context.out_bytes(bytes);
-        receive(start().await?.reader(), print).await?;
+        receive(start(tasks[0]).await?.reader(), print).await?;
         return Ok(Exit::Ok);
     } else {
         let unpacker = (context.copier.unpack)(destination, &request.path, options.archive);
-        download(start().await?, unpacker.map_err(local_error)?).await?;
+        download(start(tasks[0]).await?, unpacker.map_err(local_error)?).await?;
     }
 
-    let json = json!({ "task": task, "source": source, "destination": destination });
+    let json = json!({ "tasks": tasks, "source": source, "destination": destination });
     let text = format!("copied {source} to {destination}\n");
     context.print(output, &CommandOutput::new(json, text))
 }

@@ -5,13 +5,14 @@ use super::pin::{REQUESTS_MAX, UNBUILT};
 use super::{image_config, show};
 use crate::{Context, Error, Exit};
 use client::remote::Remote;
+use compose::is_mounted;
 use compose::project::Upload;
-use compose::{anonymous_volume, is_mounted};
 use futures::{StreamExt, stream};
 use oci::is_tag;
 use rt::Images;
 use service::Spec;
 use service::spec::{Mount, REPLICATE_LABEL};
+use service::volume_names::anonymous_volume;
 use std::collections::BTreeMap;
 
 /// The images of `specs` are already pinned. Without `registries`, none is asked.

@@ -57,9 +57,13 @@ pub(super) async fn run(
     };
 
     let interrupted = context.interrupted();
-    let (written, json) = remote
-        .call(of::<RunService>(service).body(&request))
-        .await?;
+    let (written, json) = match remote.call(of::<RunService>(service).body(&request)).await {
+        Err(Error::Remote(error)) if error.code == Code::NotFound && slot.is_none() => {
+            let hint = "a run needs a deployed service. To deploy one without starting it, give it `scale: 0` instead of a profile, and apply";
+            return Err(error.hint(hint).into());
+        }
+        response => response?,
+    };
     let name = written.name;
     if options.detach {
         context.note(&format!("to follow it: seaworthy logs {name} --follow"));
@@ -131,9 +135,18 @@ impl Started<'_> {
         let ending = self.wait_for(|task| task.state.is_end());
         if let Some(code) = streamed {
             // Otherwise its events would say that it was stopped.
-            drop(self.remote.clock.timeout(REPORT_WAIT_MAX, ending).await);
+            let was_stopped = match self.remote.clock.timeout(REPORT_WAIT_MAX, ending).await {
+                Ok(Ok(task)) => task.state == State::Stopped,
+                Ok(Err(Error::Remote(error))) => error.code == Code::NotFound,
+                Ok(Err(_)) => true,
+                Err(_) => false,
+            };
             self.remove().await.ok(); // The managers remove it later.
-            return Ok(code);
+            return if was_stopped {
+                Err(self.stopped())
+            } else {
+                Ok(code)
+            };
         }
 
         let task = ending.await.map_err(|error| self.lost_contact(error))?;
@@ -141,6 +154,9 @@ impl Started<'_> {
             self.print_log().await;
         }
         self.remove().await.ok();
+        if task.state == State::Stopped && task.attempts > 0 {
+            return Err(self.stopped());
+        }
         match task
             .exit
             .and_then(|exit| exit.code.or(Some(128 + exit.signal?)))
@@ -193,7 +209,7 @@ impl Started<'_> {
         loop {
             let call = of::<ListServiceTasks>(&self.name);
             let Some(task) = self.remote.list(call).await?.0.tasks.pop() else {
-                return Err(Error::local(format!("{} was stopped", self.name), ""));
+                return Err(self.stopped());
             };
             if is_reached(&task) {
                 return Ok(task);
@@ -239,13 +255,17 @@ impl Started<'_> {
         Ok(())
     }
 
+    /// Many programs exit with 0 on the stop signal, which must not look like a success.
+    fn stopped(&self) -> Error {
+        let message = format!("{} was stopped before its end", self.name);
+        Error::local(message, "see `seaworthy events`")
+    }
+
     /// Tells the user that the command may go on.
     fn lost_contact(&self, error: Error) -> Error {
         let name = &self.name;
         match error {
-            Error::Remote(error) if error.code == Code::NotFound => {
-                Error::local(format!("{name} was stopped"), "see `seaworthy events`")
-            }
+            Error::Remote(error) if error.code == Code::NotFound => self.stopped(),
             Error::Remote(error) => {
                 let hint = format!(
                     "the command may still be running: see `seaworthy ps {name}` and `seaworthy logs {name}`; `seaworthy service rm {name}` stops it"

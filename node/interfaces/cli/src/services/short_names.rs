@@ -5,28 +5,42 @@ use crate::services::show;
 use crate::{Context, Error};
 use base::error::Code;
 use client::remote::Remote;
-use compose::project::Project;
-use std::collections::BTreeMap;
+use compose::project::{Project, Stack};
 
-/// Replaces each short name in `verb` by the full one. A service that really has the name wins, so
-/// a command never means another service because of the directory.
+/// Replaces each short name in `verb` by the full one. Refuses one that is also the full name of
+/// another service.
 pub(super) async fn expand(
     verb: &mut Service,
     remote: &Remote,
     context: &Context,
 ) -> Result<(), Error> {
+    if let Service::Logs(options) = verb
+        && options.name.is_empty()
+    {
+        let hint = "name a service or a stack";
+        let missing = || Error::usage("this directory has no valid Compose file", hint);
+        options.name = read_stack(context).ok_or_else(missing)?.name;
+        options.is_stack = true;
+        return Ok(());
+    }
+
     let arguments = arguments_with_names(verb);
     if arguments.is_empty() {
         return Ok(());
     }
 
-    let full_names = read_full_names(context).unwrap_or_default();
+    let keys = read_stack(context).unwrap_or_default().keys;
     for argument in arguments {
-        let Some((short, full)) = full_names.iter().find(|(short, _)| names(argument, short))
-        else {
+        let Some((full, short)) = keys.iter().find(|(_, short)| names(argument, short)) else {
             continue;
         };
         match show(short, remote).await {
+            Ok(other) if !keys.contains_key(&other.name) && show(full, remote).await.is_ok() => {
+                let message =
+                    format!("{short} is a service, and in this directory also short for {full}");
+                let hint = format!("write {full}, or run the command in another directory");
+                return Err(Error::usage(message, hint));
+            }
             Ok(_) => {}
             // The key of a stack may not ask for other services.
             Err(Error::Remote(error)) if matches!(error.code, Code::NotFound | Code::Forbidden) => {
@@ -81,8 +95,8 @@ fn names(argument: &str, name: &str) -> bool {
     }
 }
 
-/// The full name of each service in the directory's Compose file. None if it has no valid one.
-fn read_full_names(context: &Context) -> Option<BTreeMap<String, String>> {
+/// The stack of the directory's Compose file. None if it has no valid one.
+fn read_stack(context: &Context) -> Option<Stack> {
     let mut project = Project {
         is_stack: true,
         is_outline: true,
@@ -93,9 +107,7 @@ fn read_full_names(context: &Context) -> Option<BTreeMap<String, String>> {
     project.overrides = overrides;
 
     let text = String::from_utf8(context.read(first).ok()?).ok()?;
-    let stack = compose::read_in(first, &text, &project).ok()?.stack?;
-    let pairs = stack.keys.into_iter();
-    Some(pairs.map(|(full, short)| (short, full)).collect())
+    compose::read_in(first, &text, &project).ok()?.stack
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use crate::services::{
 use crate::stacks::args::ApplyStack;
 use crate::stacks::build::StackImages;
 use crate::stacks::releases::{self, Goal, Report};
-use crate::stacks::{git, members, of_stack, replication, secrets, seeds};
+use crate::stacks::{git, members, missing_dirs, of_stack, replication, secrets, seeds};
 use crate::{Context, Error, Exit, Output};
 use api_types::operations::{ApplyStack as Submit, CreateSecret, PlanService, PutService};
 use api_types::secrets::SecretRequest;
@@ -126,11 +126,13 @@ fn read(options: &ApplyStack, context: &Context) -> Result<(Stack, Vec<Spec>), E
 impl Run<'_> {
     async fn apply_stack(&mut self, specs: &mut [Spec]) -> Result<(), Error> {
         self.existing = members(&self.stack.name, self.remote).await?;
-        self.existing.retain(|service| !service.removing);
+        self.existing
+            .retain(|service| !service.removing && service.spec.one_off.is_none());
         self.check(specs).await?;
         let seeds = seeds::plan(&self.stack, self.remote, self.context).await?;
 
         self.complete(specs).await?;
+        missing_dirs::keep_copies(&self.stack, &self.existing, specs);
         let secrets = secrets::resolve(&self.stack, specs, self.remote).await?;
         let request = self.request(specs);
         let planned = self.check_release(&request, &secrets).await?;
@@ -248,6 +250,7 @@ impl Run<'_> {
         ApplyRequest {
             services: self.stack.release(specs),
             remove_orphans: options.remove_orphans,
+            switch_mounts: options.switch_mounts,
             inactive: self.stack.inactive.clone(),
             no_rollback: options.no_rollback,
             release_timeout_ms: Some(timeout_ms),

@@ -51,6 +51,9 @@ pub struct ApplyStack {
     /// Remove the services of the stack that are not in the file; their volumes are kept
     #[arg(long)]
     pub remove_orphans: bool,
+    /// Let services get other files where they have a data directory or a host path
+    #[arg(long)]
+    pub switch_mounts: bool,
     /// Update each image to the one that its tag has now [default: as `pull_policy` says]
     #[arg(long)]
     pub pull: bool,
@@ -146,7 +149,11 @@ pub enum Stack {
         all: bool,
     },
     /// Show the logs of all services of a stack
-    #[command(mut_arg("name", |name| name.value_name("NAME").help("Name of the stack")))]
+    #[command(mut_arg("name", |name| name
+        .value_name("NAME")
+        .help("Name of the stack")
+        .required(true)
+        .default_value(None)))]
     Logs(crate::services::args::Logs),
     /// Remove a stack's services, releases and uploaded files; volumes are kept
     #[command(visible_aliases = ["remove", "delete"])]

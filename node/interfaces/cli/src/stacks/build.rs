@@ -8,11 +8,13 @@ use crate::workers::image::push_archive;
 use crate::{Context, Error};
 use api_types::Call;
 use api_types::images::PlatformsRequest;
-use api_types::operations::ShowPlatforms;
+use api_types::operations::{ListVolumes, ShowPlatforms};
 use api_types::params::IMAGE;
 use api_types::services::ServiceInfo;
+use api_types::volumes::VolumeInfo;
 use client::remote::Remote;
 use compose::project::{Build, Stack};
+use service::release::DependencyCondition;
 use service::spec::Order;
 use service::{Spec, uploaded};
 use std::collections::BTreeMap;
@@ -32,6 +34,22 @@ pub(super) struct StackImages<'a> {
 struct BuiltImage {
     reference: String,
     has_health_check: bool,
+}
+
+/// Whether the pinned `image` was resolved from the tag of `spec`.
+fn has_tag(image: &str, spec: &Spec) -> bool {
+    image.split_once('@').map(|(tag, _)| tag) == spec.image.as_deref()
+}
+
+/// The image of its tag that has last written to the data of `spec`, before `stack rm`.
+fn last_image<'a>(spec: &Spec, volumes: &'a [VolumeInfo]) -> Option<&'a String> {
+    // The volumes that its image declares are not known yet, but they are named after it.
+    let anonymous = format!("{}-", spec.name);
+    let own = volumes
+        .iter()
+        .filter(|volume| spec.uses_volume(&volume.name, 1) || volume.name.starts_with(&anonymous));
+    own.flat_map(|volume| &volume.last_images)
+        .find(|image| has_tag(image, spec))
 }
 
 impl StackImages<'_> {
@@ -66,7 +84,7 @@ impl StackImages<'_> {
             Resolve::Changed => Resolve::Always,
             other => other,
         };
-        let kept = self.running_images(specs);
+        let kept = self.kept_images(specs).await?;
         let uploads = &self.stack.uploads;
         PinFlags { resolve_image }
             .pin_stack(specs, uploads, &kept, self.remote, self.context)
@@ -84,28 +102,62 @@ impl StackImages<'_> {
         Ok(())
     }
 
-    /// The pinned images that stay although their tags may have moved, by service. As in Compose, a
-    /// service that is new to a tag gets the image that the stack already runs for it.
-    fn running_images(&self, specs: &[Spec]) -> BTreeMap<String, String> {
+    /// The pinned images that stay although their tags may have moved, by service.
+    async fn kept_images(&self, specs: &[Spec]) -> Result<BTreeMap<String, String>, Error> {
+        let mut kept = BTreeMap::new();
         if self.options.pull || self.options.resolve_image != Resolve::Changed {
-            return BTreeMap::new();
+            return Ok(kept);
+        }
+
+        let is_new = |spec: &Spec| spec.stack.is_some() && self.current(spec).is_none();
+        let mut volumes = Vec::new();
+        if specs.iter().any(is_new) {
+            volumes = self
+                .remote
+                .list(Call::<ListVolumes>::new())
+                .await?
+                .0
+                .volumes;
         }
 
         let now_ms = self.remote.clock.wall_ms();
-        let running = specs.iter().filter_map(|spec| {
-            let has_tag = |old: &&ServiceInfo| {
-                let pinned = old.spec.image.as_ref().and_then(|it| it.split_once('@'));
-                pinned.is_some_and(|(tag, _)| Some(tag) == spec.image.as_deref())
+        for spec in specs {
+            let (image, age_ms) = match self.running_with_tag(spec) {
+                Some(old) => (
+                    old.spec.image.as_ref(),
+                    now_ms.saturating_sub(old.updated_ms),
+                ),
+                None if is_new(spec) => (last_image(spec, &volumes), u64::MAX),
+                None => continue,
             };
-            let candidates = self.existing.iter().filter(has_tag);
-            let old = candidates.max_by_key(|old| (old.name == spec.name, old.updated_ms))?;
-
-            let age_ms = now_ms.saturating_sub(old.updated_ms);
             let pull_after_ms = self.stack.pull_after_ms.get(&spec.name);
-            let is_due = pull_after_ms.is_some_and(|after_ms| age_ms >= *after_ms);
-            Some((spec.name.clone(), old.spec.image.clone()?)).filter(|_| !is_due)
-        });
-        running.collect()
+            if pull_after_ms.is_none_or(|after_ms| age_ms < *after_ms) {
+                kept.extend(image.map(|image| (spec.name.clone(), image.clone())));
+            }
+        }
+        Ok(kept)
+    }
+
+    /// The service whose image `spec` gets. As in Compose, one that is new to a tag gets what the
+    /// stack already runs for it. A job follows the service that waits for it: only that one has
+    /// returned after a failed release.
+    fn running_with_tag(&self, spec: &Spec) -> Option<&ServiceInfo> {
+        let waits_for_it = |name: &String| {
+            self.stack.dependencies.iter().any(|link| {
+                let is_job = link.condition == DependencyCondition::Completed;
+                is_job && link.needs == spec.name && link.service == *name
+            })
+        };
+        let candidates = self.existing.iter();
+        let candidates =
+            candidates.filter(|old| old.spec.image.as_ref().is_some_and(|it| has_tag(it, spec)));
+        candidates.max_by_key(|old| {
+            (
+                waits_for_it(&old.name),
+                old.name == spec.name,
+                old.updated_ms,
+            )
+        })
     }
 
     /// A dry run builds nothing.
@@ -269,7 +321,8 @@ mod tests {
         let mut spec = Spec::new("web", &[]);
         assert_eq!(chosen(spec.clone(), true), (Order::StartFirst, 2));
         assert_eq!(chosen(spec.clone(), false), (Order::StopFirst, 0));
-        spec.volumes.push(compose::anonymous_volume("web", "/data"));
+        spec.volumes
+            .push(service::volume_names::anonymous_volume("web", "/data"));
         assert_eq!(chosen(spec, true), (Order::StopFirst, 0));
     }
 }

@@ -130,7 +130,9 @@ impl Run<'_> {
                 .is_err_and(|error| error.code == Code::NotFound)
             {
                 let message = format!("{location}: the external volume {name} does not exist");
-                let hint = format!("run `seaworthy volume create {name}`, or remove `external`");
+                let hint = format!(
+                    "copy its data with `seaworthy volume import {name}`; for an empty one, use `volume create`"
+                );
                 return Err(error::Error::new(Code::NotFound, message).hint(hint).into());
             }
             found?;

@@ -5,6 +5,7 @@ pub mod args;
 mod build;
 mod checks;
 mod git;
+mod missing_dirs;
 mod releases;
 mod replication;
 mod secrets;
@@ -25,11 +26,14 @@ use api_types::stacks::{StackActionRequest, StackInfo};
 use api_types::{Call, Operation};
 use base::error::{self, Code};
 use client::remote::Remote;
+use rt::Instant;
 use serde::Serialize;
 use serde_json::json;
 use service::release::{ReleaseInfo, StackAction};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Default, Serialize)]
 struct Summary {
@@ -204,7 +208,8 @@ async fn control(
         if before.iter().any(is_same) {
             continue;
         }
-        if options.wait.wait {
+        // What follows a stop may copy the files.
+        if options.wait.wait || action == StackAction::Stop {
             wait_until_ready(&service.name, deadline, remote, context).await?;
         }
         let verb = match action {
@@ -283,6 +288,31 @@ pub(crate) async fn all_tasks(stack: &str, remote: &Remote) -> Result<Vec<TaskIn
     Ok(tasks)
 }
 
+/// A removal stops all services at once, and takes their names away. But one that shuts down may
+/// still have to write to those on which it depends.
+async fn stop_in_order(
+    stack: &str,
+    services: &[ServiceInfo],
+    deadline: Instant,
+    remote: &Remote,
+) -> Result<(), Error> {
+    let has_dependencies =
+        |service: &ServiceInfo| !service.removing && !service.spec.depends_on.is_empty();
+    if !services.iter().any(has_dependencies) {
+        return Ok(());
+    }
+
+    let action = StackAction::Stop;
+    let call = of_stack::<ControlStack>(stack).body(&StackActionRequest { action });
+    remote.send(call).await?;
+
+    let is_stopping = |service: &ServiceInfo| service.spec.stopped && !service.converged;
+    while remote.clock.now() < deadline && members(stack, remote).await?.iter().any(is_stopping) {
+        remote.clock.sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
 async fn remove(stack: &str, timeout: Duration, remote: &Remote) -> Result<CommandOutput, Error> {
     let services = members(stack, remote).await?;
     let deadline = remote.clock.now().plus(timeout);
@@ -296,6 +326,7 @@ async fn remove(stack: &str, timeout: Duration, remote: &Remote) -> Result<Comma
         }
         response => {
             let count = response?.0.stack.releases.len();
+            stop_in_order(stack, &services, deadline, remote).await?;
             remote.send(of_stack::<RemoveStack>(stack)).await?;
             text += &format!("releases of stack {stack} removed: {count}\n");
         }

@@ -9,15 +9,13 @@ use crate::{Context, Error, Exit};
 use api_types::operations::ShowSeed;
 use api_types::volumes::{ImportRequest, VolumeSeedRequest};
 use client::remote::Remote;
-use compose::project::{DataDir, Entry, Files, Stack};
+use compose::project::{DataDir, Entry, Files, Stack, is_placeholder};
 use operator::volumes::{Import, of};
 use service::Spec;
 use service::release::{SEEDED_FILES_MAX, SeedManifest};
 use std::collections::{BTreeMap, VecDeque};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Files that keep an empty directory in Git.
-const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
 /// A larger file is no configuration. Only its size is compared.
 const HASHED_BYTES_MAX: u64 = 1 << 20;
 /// Number of files that a message names.
@@ -48,10 +46,7 @@ pub(super) async fn plan(
         let Ok(Entry::Dir { entries, .. }) = context.inspect(&dir.path) else {
             continue;
         };
-        if entries
-            .iter()
-            .all(|name| PLACEHOLDERS.contains(&name.as_str()))
-        {
+        if entries.iter().all(|name| is_placeholder(name)) {
             continue;
         }
 
@@ -61,10 +56,7 @@ pub(super) async fn plan(
         };
         match seeded {
             Some(_) if dir.is_declared => {}
-            Some(seeded) => {
-                let note = compare(volume, dir, &seeded.manifest, context)?;
-                note.iter().for_each(|note| context.note(note));
-            }
+            Some(seeded) => compare(volume, dir, &seeded.manifest, context)?,
             None => seeds.push(Seed {
                 volume: volume.clone(),
                 dir: dir.clone(),
@@ -128,47 +120,35 @@ fn manifest(dir: &DataDir, files: &dyn Files) -> SeedManifest {
     Vec::from_iter(BTreeMap::from_iter(hashes))
 }
 
-/// Missing files are no change: a clean checkout has none of the data. Returns a note about new
-/// ones.
+/// Refuses edited and new files. Missing ones are no change: a clean checkout has none of the data.
 fn compare(
     volume: &str,
     dir: &DataDir,
     manifest: &SeedManifest,
     files: &dyn Files,
-) -> Result<Option<String>, Error> {
+) -> Result<(), Error> {
     let seeded = BTreeMap::from_iter(manifest.iter().copied());
-    let mut edited = Vec::new();
-    let mut unknown = Vec::new();
-    for file in list(&dir.path, files) {
-        match seeded.get(&xxh3_64(file.name.as_bytes())) {
-            Some(hash) if hash_contents(dir, &file, files).is_some_and(|now| now != *hash) => {
-                edited.push(file.name);
-            }
-            Some(_) => {}
-            None => unknown.push(file.name),
-        }
+    let is_changed = |file: &LocalFile| match seeded.get(&xxh3_64(file.name.as_bytes())) {
+        _ if dir.separate_files.contains(&file.name) => false,
+        Some(hash) => hash_contents(dir, file, files).is_some_and(|now| now != *hash),
+        // A full manifest may have left out files that were seeded.
+        None => manifest.len() < SEEDED_FILES_MAX,
+    };
+    let changed = list(&dir.path, files).into_iter().filter(is_changed);
+    let changed = Vec::from_iter(changed.map(|file| file.name));
+    if changed.is_empty() {
+        return Ok(());
     }
 
     let source = &dir.source;
-    if !edited.is_empty() {
-        let message = format!(
-            "{source} has seeded volume {volume}, and these files were edited here since: {}",
-            names(&edited)
-        );
-        let hint = format!(
-            "nothing was changed, because no apply overwrites a volume. To deploy such a file, also mount it by itself with `:ro`. If the whole directory is configuration, add `:ro` to its mount. If it is data, add `x-data-dirs: [{source}]` to the Compose file"
-        );
-        return Err(Error::usage(message, hint));
-    }
-
-    // A full manifest may have left out files that were seeded.
-    let has_news = !unknown.is_empty() && manifest.len() < SEEDED_FILES_MAX;
-    Ok(has_news.then(|| {
-        format!(
-            "note: volume {volume} has its own data, so these files of {source} are not copied: {}",
-            names(&unknown)
-        )
-    }))
+    let message = format!(
+        "{source} has become volume {volume}, and these files were added or edited here since: {}",
+        names(&changed)
+    );
+    let hint = format!(
+        "nothing was changed, because no apply overwrites a volume. To deploy such a file, also mount it by itself with `:ro`. If the whole directory is configuration, add `:ro` to its mount, and apply with --switch-mounts. If it is data, add `x-data-dirs: [{source}]` to the Compose file"
+    );
+    Err(Error::usage(message, hint))
 }
 
 /// The first regular files of a directory. Those near its top come first: configuration is there.
@@ -179,7 +159,7 @@ fn list(dir: &str, files: &dyn Files) -> Vec<LocalFile> {
         match files.inspect(format!("{dir}/{name}").trim_end_matches('/')) {
             Ok(Entry::File { bytes, .. }) => found.push(LocalFile { name, bytes }),
             Ok(Entry::Dir { mut entries, .. }) => {
-                entries.retain(|entry| !PLACEHOLDERS.contains(&entry.as_str()));
+                entries.retain(|entry| !is_placeholder(entry));
                 entries.sort_unstable();
                 let slash = if name.is_empty() { "" } else { "/" };
                 open.extend(entries.iter().map(|entry| format!("{name}{slash}{entry}")));
@@ -234,22 +214,18 @@ mod tests {
     }
 
     #[test]
-    fn only_an_edit_of_a_seeded_file_is_an_error() {
+    fn a_file_that_would_not_be_deployed_is_an_error() {
         let dir = DataDir {
             source: "./d".to_owned(),
             path: "d".to_owned(),
             is_declared: false,
+            separate_files: vec!["own.ini".to_owned()],
         };
         let seeded = manifest(&dir, &Flat(&[("app.ini", "1"), ("rows", "1")]));
         let compare = |files| compare("data", &dir, &seeded, &Flat(files));
 
-        assert_eq!(compare(&[("app.ini", "1"), (".keep", "")]).unwrap(), None);
-        assert!(
-            compare(&[("new", "1")])
-                .unwrap()
-                .unwrap()
-                .ends_with(": new")
-        );
+        compare(&[("app.ini", "1"), (".keep", ""), ("own.ini", "2")]).unwrap();
+        assert!(compare(&[("new", "1")]).is_err());
         let error = compare(&[("app.ini", "2"), ("rows", "1")]).unwrap_err();
         assert!(error.to_string().contains("since: app.ini"), "{error}");
     }

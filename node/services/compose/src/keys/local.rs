@@ -138,7 +138,7 @@ pub(super) fn mount(
     spec: &mut Spec,
     report: &mut Report,
 ) -> Result<(), String> {
-    let mut all = collect(source, report)?;
+    let mut all = collect(&behind_link(source, report), report)?;
     // Nobody can write to the copy, so owners matter only where they decide who reads it.
     for Found { access, .. } in all.iter_mut().filter(|found| !found.access.is_private()) {
         let mode = if access.mode & 0o100 == 0 {
@@ -196,10 +196,20 @@ pub(super) fn has_files(path: &str, report: &Report) -> bool {
 /// Whether a path is a directory, or Docker would create one. A missing `nginx.conf` is more likely
 /// a mistake.
 pub(super) fn is_dir(path: &str, report: &Report) -> bool {
-    match inspect(path, report) {
-        Ok(Entry::Missing) => has_name_of_dir(path),
+    match inspect(&behind_link(path, report), report) {
+        Ok(Entry::Missing) => {
+            has_name_of_dir(path) || report.declared_data_dirs.iter().any(|dir| dir == path)
+        }
         found => matches!(found, Ok(Entry::Dir { .. })),
     }
+}
+
+/// If `path` is a link to a directory, a path of that directory. Docker follows it, too.
+pub(super) fn behind_link(path: &str, report: &Report) -> String {
+    let inside = format!("{path}/.");
+    let is_link = inspect(path, report) == Ok(Entry::Special)
+        && matches!(inspect(&inside, report), Ok(Entry::Dir { .. }));
+    if is_link { inside } else { path.to_owned() }
 }
 
 pub(super) fn has_name_of_dir(path: &str) -> bool {
@@ -221,7 +231,7 @@ fn collect(source: &str, report: &mut Report) -> Result<Vec<Found>, String> {
         let (contents, access) = match inspect(&path, report)? {
             Entry::Missing if below.is_empty() && is_dir(&path, report) => {
                 report.note_item(
-                    "these paths do not exist, so tasks get empty directories",
+                    "these paths do not exist, so tasks keep their copies, or get empty directories",
                     source,
                 );
                 (
@@ -235,7 +245,7 @@ fn collect(source: &str, report: &mut Report) -> Result<Vec<Found>, String> {
             Entry::Missing => return Err(missing()),
             Entry::Special => {
                 return Err(format!(
-                    "{path} is a link or a special file: replace it by a copy, or remove it"
+                    "{path} is a link or a special file: replace it by a copy"
                 ));
             }
             Entry::File { bytes, access } => {

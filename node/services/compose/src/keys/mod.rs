@@ -24,6 +24,7 @@ mod local;
 mod mounts;
 mod networks;
 mod outline;
+mod project_dirs;
 mod routes;
 mod secrets;
 mod services;
@@ -134,7 +135,7 @@ pub(crate) fn read(
             "services" => {
                 let services = report.map(path, node);
                 report.check_distinct(path, services);
-                volumes::find_data_dirs(&root, services, &mut report);
+                project_dirs::find(&root, services.iter().chain(&inactive), &mut report);
                 let read =
                     |(key, node): &(Key, Node)| services::read(key, node, &defined, &mut report);
                 let members: Vec<_>;
@@ -276,6 +277,8 @@ struct Report<'p> {
     data_dirs: Vec<String>,
     /// Those in `x-data-dirs`.
     declared_data_dirs: Vec<String>,
+    /// The other relative paths that are mounted.
+    config_paths: Vec<String>,
     /// What `driver_opts` makes of volumes, by their names in the file.
     drivers: BTreeMap<String, driver_opts::Driver>,
     /// By their keys: the secrets and configs from files that not everybody may read.
@@ -300,6 +303,7 @@ impl<'p> Report<'p> {
             nodes_left: load::NODES_MAX,
             data_dirs: Vec::new(),
             declared_data_dirs: Vec::new(),
+            config_paths: Vec::new(),
             drivers: BTreeMap::new(),
             private_files: BTreeMap::new(),
             unset_lines: BTreeSet::new(),

@@ -114,6 +114,10 @@ pub(super) fn read(
     for (key, node) in fields.iter().filter(|(key, _)| is_read(key)) {
         reading.key(key, node);
     }
+    if !reading.report.project.is_outline {
+        let (path, spec) = (&reading.path, &mut reading.spec);
+        super::project_dirs::mount_nested_data(path, node, &defined.volumes, spec, reading.report);
+    }
     if field(node, "stop_signal").is_some_and(is_sigkill) {
         reading.spec.stop_grace_ms = 0;
     }

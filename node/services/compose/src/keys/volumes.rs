@@ -1,30 +1,28 @@
 //! `volumes`: named volumes, paths of the worker, files beside the Compose file, and tmpfs.
 
 use super::driver_opts::{self, Driver};
+use super::project_dirs::{self, data_dir, data_volume, mount_data_dir};
 use super::{Defined, Report, dashed, field, local};
-use crate::project::DataDir;
 use crate::yaml::{Key, Node, Value};
 use service::Spec;
-use service::check::{LIST_LEN_MAX, NAME_LEN_MAX, PER_REPLICA_NAME_LEN_MAX};
+use service::check::LIST_LEN_MAX;
 use service::container::{Bind, Tmpfs, is_below, is_target, normal_path};
 use service::network_volume::NetworkVolume;
 use service::spec::{Mode, Mount, Order, VolumeBackup, check_size_limit, volume_groups};
 use service::units::bytes;
+use service::volume_names::anonymous_volume;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The top-level key that lists directories as data.
-pub(super) const DATA_DIRS: &str = "x-data-dirs";
 
 /// One entry of a service's `volumes`.
 #[derive(Default)]
-struct Item {
+pub(super) struct Item {
     /// `volume`, `bind` or `tmpfs`.
     kind: String,
     source: String,
     /// Whether the file says `rw`, which is also the default.
     must_write: bool,
-    target: String,
-    read_only: bool,
+    pub(super) target: String,
+    pub(super) read_only: bool,
     size_bytes: u64,
     /// Of a tmpfs.
     options: Vec<String>,
@@ -351,12 +349,7 @@ fn add(
                     "tasks cannot write to a copy of {source}: write `ro`, or mount a directory with `seaworthy apply`"
                 ))
             } else {
-                if !read_only {
-                    report.note_item("tasks get read-only copies of these files", &source);
-                } else if report.data_dirs.iter().any(|dir| is_nested(dir, &source)) {
-                    report.note_item("these copies do not show what tasks write", &source);
-                }
-                local::mount(&source, &target, spec, report)
+                project_dirs::mount_copy(&source, &target, !read_only, spec, report)
             };
             // Never ignored: without the mount, a task would lose what it writes.
             if let Err(why) = mounted {
@@ -399,29 +392,6 @@ fn add(
             let why = format!("mounts of type {other} do not exist here: use a volume");
             report.unsupported(line, path, &why);
         }
-    }
-}
-
-/// Finds the local directories to which a service can write. Those that only read them must get the
-/// same volume.
-pub(super) fn find_data_dirs(root: &Node, services: &[(Key, Node)], report: &mut Report) {
-    for (_, service) in services {
-        for (item, line) in items(service, report) {
-            let is_data = |path: &String| {
-                !item.read_only && report.stack.is_some() && local::is_dir(path, report)
-            };
-            let path = local_path(&item, line, report).filter(is_data);
-            report.data_dirs.extend(path);
-        }
-    }
-
-    // Another profile may mount a directory, so one that is unused here is no error.
-    for node in field(root, DATA_DIRS).map_or(&[][..], |node| report.list(DATA_DIRS, node)) {
-        let dir = local::path(DATA_DIRS, node, report);
-        if !report.data_dirs.contains(&dir) {
-            report.note(node.line, DATA_DIRS, &format!("no service writes to {dir}"));
-        }
-        report.declared_data_dirs.push(dir);
     }
 }
 
@@ -524,82 +494,9 @@ fn keep_together(group: &BTreeSet<String>, specs: &mut [Spec]) {
     }
 }
 
-fn mount_data_dir(
-    source: &str,
-    mount: Mount,
-    volumes: &BTreeMap<String, Mount>,
-    spec: &mut Spec,
-    report: &mut Report,
-) -> Result<(), String> {
-    let volume = &mount.volume;
-    // Of two directories, only the second one is refused.
-    let mut earlier = report.data_dirs.iter().take_while(|dir| *dir != source);
-    if earlier.any(|dir| data_volume(dir, report) == *volume)
-        || volumes.values().any(|other| other.volume == *volume)
-    {
-        return Err(format!(
-            "{source} cannot become the volume {volume}, because its name overlaps with another one: add `:ro`, or use a named volume"
-        ));
-    }
-
-    let dir = DataDir {
-        source: source.to_owned(),
-        path: local::resolve(source, report),
-        is_declared: report.declared_data_dirs.iter().any(|dir| dir == source),
-    };
-    if let Some(stack) = &mut report.stack {
-        stack.data_dirs.insert(volume.clone(), dir);
-    }
-    report.note_item("these directories are data: each seeds a volume once, and no apply changes that (for configuration, add `:ro`)", source);
-    spec.volumes.push(mount);
-    Ok(())
-}
-
-/// The outermost writable directory of the project that is or contains the directory `path`.
-fn data_dir(path: &str, report: &Report) -> Option<String> {
-    let contains = |dir: &&String| {
-        path.strip_prefix(*dir)
-            .is_some_and(|rest| rest.is_empty() || is_target(rest))
-    };
-    let outer = report.data_dirs.iter().filter(contains).min()?;
-    local::is_dir(path, report).then(|| outer.clone())
-}
-
-fn local_path(item: &Item, line: usize, report: &Report) -> Option<String> {
+pub(super) fn local_path(item: &Item, line: usize, report: &Report) -> Option<String> {
     let is_local = item.kind == "bind" && item.source.starts_with(|first| first != '/');
     is_local.then(|| local::rebased(&item.source, line, report))
-}
-
-fn is_nested(one: &str, other: &str) -> bool {
-    is_below(one, other) || is_below(other, one)
-}
-
-/// The volume that stands for a local directory: `STACK-dir-db-data` for `./db/data`.
-fn data_volume(source: &str, report: &Report) -> String {
-    let words = source.split(|c: char| !c.is_ascii_alphanumeric());
-    let words = Vec::from_iter(
-        ["dir"]
-            .into_iter()
-            .chain(words)
-            .filter(|word| !word.is_empty()),
-    );
-    let name = report.full_name(&words.join("-"));
-    if name.len() <= NAME_LEN_MAX {
-        name
-    } else {
-        with_hash(&name, "", NAME_LEN_MAX)
-    }
-}
-
-/// The mount for a path that a file or an image declares as a volume without a name. It depends on
-/// nothing else, so that an update finds the files.
-pub fn anonymous_volume(service: &str, target: &str) -> Mount {
-    Mount {
-        volume: with_hash(service, target, PER_REPLICA_NAME_LEN_MAX),
-        target: target.to_owned(),
-        per_replica: true,
-        ..Mount::default()
-    }
 }
 
 /// Whether `spec` mounts something at `target` or above it.
@@ -616,17 +513,8 @@ pub fn is_mounted(spec: &Spec, target: &str) -> bool {
         .any(|dir| dir == target || is_below(target, dir))
 }
 
-/// As much of `name` as fits, and a hash of it and of `more`.
-pub(super) fn with_hash(name: &str, more: &str, len_max: usize) -> String {
-    let hash = format!("-{:08x}", crc32c::crc32c([name, more].concat().as_bytes()));
-    name.chars()
-        .take(len_max - hash.len())
-        .chain(hash.chars())
-        .collect()
-}
-
 /// The `volumes` of a service, with their lines. Reports nothing.
-fn items(service: &Node, report: &mut Report) -> Vec<(Item, usize)> {
+pub(super) fn items(service: &Node, report: &mut Report) -> Vec<(Item, usize)> {
     let (errors, notes) = (report.errors.len(), report.notes.len());
     let mut found = Vec::new();
     for node in field(service, "volumes").map_or(&[][..], |node| report.list("", node)) {

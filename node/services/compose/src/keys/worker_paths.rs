@@ -1,7 +1,6 @@
 //! Paths of the worker that have data. A volume without files stands for each one, so the scheduler
 //! keeps its services on that worker.
 
-use super::volumes::with_hash;
 use super::{Report, field};
 use crate::yaml::Node;
 use service::Spec;
@@ -9,6 +8,7 @@ use service::check::NAME_LEN_MAX;
 use service::constraint::Constraint;
 use service::container::{Bind, is_below, is_target, normal_path};
 use service::spec::{Mode, Mount};
+use service::volume_names::with_hash;
 use std::collections::BTreeSet;
 
 pub(super) const SHARED: &str = "x-shared-paths";

@@ -4,9 +4,11 @@
 use super::events::EventSubject;
 use crate::Fleet;
 use crate::records::Key;
+use crate::stack::driver::has_completed;
 use crate::stack::plan::next_restart;
 use crate::stack::{Stack, Submission};
 use base::error::Refusal;
+use base::feature_level;
 use base::records::{CommandResult, EntryContext, Refused, refuse, write};
 use base::types::ServiceId;
 use scheduler::model::Volume;
@@ -14,7 +16,7 @@ use service::release::{
     RELEASES_KEPT, ReleaseInfo, ReleaseOrigin, ReleaseService, ReleaseStatus, StackAction,
 };
 use service::{Spec, UPLOADED_SECRET_INFIX};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The size of all kept releases as JSON, bytes. Each manager has them in memory.
 const RELEASES_BYTES_MAX: u64 = 32 << 20;
@@ -22,6 +24,8 @@ const RELEASES_BYTES_MAX: u64 = 32 << 20;
 const SECRETS_WITH_HISTORY_MAX: usize = super::secrets::SECRETS_MAX * 3 / 4;
 /// An upload that no release uses is kept for this time, milliseconds. Its `apply` may be running.
 const UNUSED_UPLOAD_MS: u64 = 3_600_000;
+/// See [`Volume::last_images`].
+const LAST_IMAGES_MAX: usize = 4;
 
 impl Fleet {
     /// Gives each stack that has no release its first one. No service changes.
@@ -65,13 +69,15 @@ impl Fleet {
 
         if action == StackAction::Stop {
             self.remove_runs(stack, at);
+            self.order_stops(stack);
         }
 
         // A job that has failed would run again after a start, against the services of another
-        // release. One that has completed stays done anyway.
+        // release.
         let services = self.stack_services(stack).filter(|service| {
             let is_job = self.as_released(service).is_job;
-            service.current.spec.builtin.is_none() && (!is_job || action == StackAction::Stop)
+            let is_stoppable = action == StackAction::Stop && !has_completed(self, service);
+            service.current.spec.builtin.is_none() && (!is_job || is_stoppable)
         });
         for id in Vec::from_iter(services.map(|service| service.id)) {
             match action {
@@ -81,6 +87,65 @@ impl Fleet {
             }
         }
         Ok(CommandResult::Nothing)
+    }
+
+    /// Makes each service stop after those that depend on it, also indirectly. They may still have
+    /// to write to it.
+    fn order_stops(&mut self, stack: &str) {
+        let newest = self.stacks.get(stack).and_then(Stack::newest);
+        let services = self.release_services(stack, newest.map_or(0, |info| info.number));
+
+        let mut dependents = BTreeMap::<&str, BTreeSet<ServiceId>>::new();
+        for service in services.iter().rev() {
+            let mut earlier = dependents.get(service.name()).cloned().unwrap_or_default();
+            earlier.extend(self.stack_service(stack, service.name()).map(|it| it.id));
+            for link in &service.dependencies {
+                dependents
+                    .entry(&link.service)
+                    .or_default()
+                    .extend(&earlier);
+            }
+        }
+
+        let orders = self.stack_services(stack).map(|service| {
+            let earlier = dependents.get(service.current.spec.name.as_str());
+            (service.id, earlier.into_iter().flatten().copied().collect())
+        });
+        for (id, stops_after) in Vec::from_iter(orders) {
+            self.with_service(id, |service| service.stops_after = stops_after);
+        }
+    }
+
+    /// Notes the image of a service that is being removed in the volumes to which it writes. If the
+    /// service returns, a tag that has moved must not put a new major version on the old data.
+    pub(super) fn remember_image(&mut self, id: ServiceId, at: EntryContext) {
+        let Some(spec) = self
+            .view
+            .services
+            .get(&id)
+            .map(|it| it.current.spec.clone())
+        else {
+            return;
+        };
+        let image = spec.image.as_deref().unwrap_or_default();
+        let Some((tag, _)) = image.split_once('@') else {
+            return;
+        };
+        if at.feature_level < feature_level::V0_3 || spec.stack.is_none() || spec.one_off.is_some()
+        {
+            return;
+        }
+
+        for mount in spec.volumes_of(1).iter().filter(|mount| !mount.read_only) {
+            let Some(mut volume) = self.view.volumes.get(&mount.volume).cloned() else {
+                continue;
+            };
+            let images = &mut volume.last_images;
+            images.retain(|other| other.split('@').next() != Some(tag));
+            images.insert(0, image.to_owned());
+            images.truncate(LAST_IMAGES_MAX);
+            self.store_volume(volume);
+        }
     }
 
     pub(super) fn remove_stack(

@@ -19,6 +19,8 @@ use service::{Desired, Spec, State};
 
 /// Longer reasons are cut. They contain the messages of workers.
 const REASON_CHARS_MAX: usize = 1_000;
+/// A task that has run for this time belongs to a server, unless its file says otherwise.
+const SERVER_UPTIME_MS_MIN: u64 = 5_000;
 
 impl Fleet {
     pub(super) fn submit_release(
@@ -138,6 +140,7 @@ impl Fleet {
         match step {
             Step::Write(name) if !progress.pending.contains(name) => {}
             Step::Write(name) if self.service(name).is_some_and(|old| old.removing) => {}
+            Step::Write(name) if self.has_running_job(name) => {}
             Step::Write(name) if is_rolling_back => self.restore_service(stack, name, at),
             Step::Write(name) => self.write_service(stack, name, at),
             Step::Accept(names) => self.update_progress(stack, at, |progress| {
@@ -183,16 +186,19 @@ impl Fleet {
     pub(super) fn note_launch(&mut self, id: TaskId) {
         let task = self.view.tasks.get(&id);
         let spec = task.and_then(|task| self.specs.get(&(task.service, task.version)));
-        if let Some(spec) = spec.cloned()
-            && let Some(stack) = &spec.stack
+        let Some(spec) = spec.cloned() else {
+            return;
+        };
+
+        // A one-off run has the image and the volumes of its service.
+        let name = spec.one_off.as_ref().map_or(&spec.name, |run| &run.service);
+        if let Some(stack) = &spec.stack
             && let Some(record) = self.stacks.get(stack)
-            && record.diverged.contains(&spec.name)
-            && !record.ran_on_volume.contains(&spec.name)
-            && self.is_new_image_on_volume(stack, &spec)
+            && record.diverged.contains(name)
+            && !record.ran_on_volume.contains(name)
+            && self.is_new_image_on_volume(stack, name, &spec)
         {
-            self.stack_mut(stack)
-                .ran_on_volume
-                .insert(spec.name.clone());
+            self.stack_mut(stack).ran_on_volume.insert(name.clone());
         }
     }
 
@@ -238,6 +244,7 @@ impl Fleet {
             return;
         };
         let spec = target.spec.clone();
+        let is_job = target.is_job;
         self.mark_jobs(stack);
 
         let progress = self.stacks.get(stack).and_then(|it| it.progress.as_ref());
@@ -250,6 +257,9 @@ impl Fleet {
             return self.fail_release(stack, Some(name), &reason, at);
         }
 
+        if let Some(id) = self.service(name).map(|service| service.id) {
+            self.with_service(id, |service| service.is_job = is_job);
+        }
         self.stack_mut(stack).diverged.insert(name.to_owned());
         self.update_progress(stack, at, |progress| progress.removals = removals);
         self.watch(stack, name, at);
@@ -500,15 +510,15 @@ impl Fleet {
 
         let record = self.stacks.get(stack);
         record.is_some_and(|record| record.ran_on_volume.contains(name))
-            || specs.any(|spec| self.is_new_image_on_volume(stack, spec))
+            || specs.any(|spec| self.is_new_image_on_volume(stack, name, spec))
     }
 
     /// Whether `spec` can write to data that the last release that succeeded gives to another
     /// image.
-    fn is_new_image_on_volume(&self, stack: &str, spec: &Spec) -> bool {
+    fn is_new_image_on_volume(&self, stack: &str, name: &str, spec: &Spec) -> bool {
         let current = self.stacks.get(stack).and_then(|record| record.current);
         let data = spec.writable_data();
-        match self.release_service(stack, current, &spec.name) {
+        match self.release_service(stack, current, name) {
             Some(ReleaseService { spec: old, .. }) => {
                 old.image != spec.image && old.writable_data().iter().any(|it| data.contains(it))
             }
@@ -560,9 +570,17 @@ impl Fleet {
     }
 
     fn written(&self, name: &str, at: EntryContext) -> Option<Written> {
+        let service = self.service(name)?;
+        let mut tasks = self.view.tasks.of_service(service.id);
+        let was_server = tasks.any(|task| {
+            let since_ms = task.up_since_ms().filter(|_| task.is_available());
+            since_ms.is_some_and(|ms| at.time_ms.saturating_sub(ms) >= SERVER_UPTIME_MS_MIN)
+        });
+
         Some(Written {
-            template_version: self.service(name)?.current.template_version,
+            template_version: service.current.template_version,
             at_ms: at.time_ms,
+            was_server: was_server && !service.is_job,
         })
     }
 

@@ -82,7 +82,10 @@ impl Fleet {
         }
 
         // A second database server on the same files would corrupt them.
-        let runs_alone = spec.schedule.is_some() || spec.is_single_writer() || spec.lease;
+        let runs_alone = spec.schedule.is_some()
+            || service.is_job
+            || spec.lease
+            || !spec.writable_data().is_empty();
         let mut tasks = self.view.tasks.of_service(service.id);
         if options.has_same_command()
             && runs_alone

@@ -326,6 +326,7 @@ impl Fleet {
         };
         let id = service.id;
         if !service.removing {
+            self.remember_image(id, at);
             self.with_service(id, |service| service.removing = true);
             let message = format!("service {name} is being removed");
             self.emit("service.removing", id, message, at);

@@ -118,7 +118,8 @@ impl Driver<'_> {
 
         for service in &progress.pending {
             // Its name is free when the tasks of its predecessor have ended.
-            if self.fleet.service(service).is_some_and(|old| old.removing) {
+            let is_leaving = self.fleet.service(service).is_some_and(|old| old.removing);
+            if is_leaving || self.fleet.has_running_job(service) {
                 continue;
             }
             // The earlier versions have run beside each other, so a rollback waits for nothing.
@@ -131,15 +132,20 @@ impl Driver<'_> {
             }
         }
 
+        let mut changed = progress.pending.iter().chain(&progress.removals);
+        let running_job = changed.find(|it| self.fleet.has_running_job(it));
         if !steps.is_empty() {
             steps
-        } else if progress.pending.is_empty() && progress.watched.is_empty() {
+        } else if progress.pending.is_empty()
+            && progress.watched.is_empty()
+            && running_job.is_none()
+        {
             vec![Step::Finish]
         } else if is_suspended != progress.is_suspended {
             vec![Step::Suspend(is_suspended)]
         } else if !is_suspended && self.has_passed(progress.timeout_ms, progress.since_ms) {
             let mut waiting = progress.watched.keys().chain(&progress.pending);
-            let service = waiting.next().map_or(name, String::as_str);
+            let service = running_job.or(waiting.next()).map_or(name, String::as_str);
             let timeout_s = progress.timeout_ms.div_ceil(1_000);
             let why = format!("was not ready within the release timeout of {timeout_s} s");
             vec![failure(service, &why)]
@@ -155,10 +161,16 @@ impl Driver<'_> {
         progress: &Progress,
         service: &ReleaseService,
     ) -> Result<bool, Step> {
+        let newest = self.fleet.stacks.get(stack).and_then(Stack::newest);
+        let is_rollback = newest.is_some_and(|info| info.restores.is_some());
         for dependency in &service.dependencies {
             let needed = &dependency.service;
             if progress.pending.contains(needed) {
                 return Ok(false);
+            }
+            // It is the way out of an incident, which may have taken that service down.
+            if is_rollback && !progress.watched.contains_key(needed) {
+                continue;
             }
 
             match self.check_dependency(stack, progress, dependency) {
@@ -205,7 +217,7 @@ impl Driver<'_> {
             return Verdict::Works;
         }
 
-        let why = self.find_failure(service, progress.since_ms);
+        let why = self.find_failure(service, progress.since_ms, false);
         why.map_or(Verdict::Undecided, Verdict::Failed)
     }
 
@@ -223,7 +235,7 @@ impl Driver<'_> {
             let why = self.describe_trouble(service, written.template_version);
             return Verdict::Failed(format!("was rolled back{why}"));
         }
-        if let Some(why) = self.find_failure(service, written.at_ms) {
+        if let Some(why) = self.find_failure(service, written.at_ms, written.was_server) {
             return Verdict::Failed(why);
         }
         if service.rollout.phase == Phase::Paused || service.rollout.canary_since_ms.is_some() {
@@ -248,7 +260,12 @@ impl Driver<'_> {
     }
 
     /// Why the service will not work without help, if so. `since_ms` is when it was written.
-    fn find_failure(&mut self, service: &Service, since_ms: u64) -> Option<String> {
+    fn find_failure(
+        &mut self,
+        service: &Service,
+        since_ms: u64,
+        was_server: bool,
+    ) -> Option<String> {
         let fleet = self.fleet;
         let spec = &service.current.spec;
         let phase = service.rollout.phase;
@@ -269,8 +286,8 @@ impl Driver<'_> {
         }
 
         // `on-failure` is the default of Compose files, so a server that exits with code 0 looks
-        // like a job. Its ports and routes tell them apart.
-        let is_server = !spec.ports.is_empty() || !spec.routes.is_empty();
+        // like a job. Its past, its ports and its routes tell them apart.
+        let is_server = was_server || !spec.ports.is_empty() || !spec.routes.is_empty();
         if is_server
             && spec.restart.condition == RestartCondition::OnFailure
             && has_completed(fleet, service)
@@ -280,8 +297,14 @@ impl Driver<'_> {
         }
 
         // A new service may crash until its database is up, so it gets the whole progress time. The
-        // scheduler judges the crashes of a rollout, but lets its tasks wait for a worker.
-        let counts_crashes = phase != Phase::Running || continues;
+        // scheduler judges the crashes of a rollout, but not those after the monitor time, and it
+        // lets tasks wait for a worker.
+        let is_up = fleet
+            .view
+            .tasks
+            .of_service(service.id)
+            .any(Task::is_available);
+        let counts_crashes = phase != Phase::Running || continues || !is_up;
         let has_time =
             |driver: &mut Self, from_ms| !driver.has_passed(spec.update.progress_ms, from_ms);
         for task in newest_tasks(fleet, service) {

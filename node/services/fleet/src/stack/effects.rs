@@ -27,10 +27,13 @@ pub(super) fn of_update(fleet: &Fleet, service: &Service, new: &ReleaseService) 
         effects.push("no task restarts".to_owned());
     } else if spec.schedule.is_some() {
         effects.push("its next run has the new version".to_owned());
+    } else if fleet.has_running_job(&old.name) {
+        effects.push("the job runs again, when its current run has ended".to_owned());
     } else if new.is_job || has_completed(fleet, service) {
         effects.push("the job runs again".to_owned());
     } else if spec.builtin.is_none() && old.replicas > 0 {
         effects.extend(of_rollout(old, spec));
+        effects.extend(caused_by_others(old, spec));
     }
 
     if spec.mode == Mode::Replicated && old.replicas != spec.replicas {
@@ -86,6 +89,27 @@ fn of_rollout(old: &Spec, new: &Spec) -> Vec<String> {
     vec![format!(
         "is down while it restarts: up to {grace_s} s to stop, and then its start time"
     )]
+}
+
+/// Reasons for new tasks that are in the definitions of other services.
+fn caused_by_others(old: &Spec, new: &Spec) -> Vec<String> {
+    let mut reasons = Vec::new();
+    for mount in &new.volumes {
+        let volume = &mount.volume;
+        let before = old.volumes.iter().find(|other| other.volume == *volume);
+        if before.is_some_and(|before| before.shared != mount.shared) {
+            let users = if mount.shared {
+                "several tasks"
+            } else {
+                "only one task"
+            };
+            reasons.push(format!("volume {volume} is now used by {users}"));
+        }
+    }
+    if old.container.aliases != new.container.aliases {
+        reasons.push("its aliases change".to_owned());
+    }
+    reasons
 }
 
 fn of_new_volumes(fleet: &Fleet, old: Option<&Spec>, new: &Spec) -> Vec<String> {

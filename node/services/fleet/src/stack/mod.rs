@@ -11,6 +11,7 @@
 
 pub mod driver;
 mod effects;
+mod mounts;
 pub mod plan;
 
 use crate::Fleet;
@@ -63,6 +64,9 @@ pub struct Progress {
 pub struct Written {
     pub template_version: u64,
     pub at_ms: u64,
+    /// Whether the version before it was running, and was no job.
+    #[serde(default)]
+    pub was_server: bool,
 }
 
 /// A planned release, as it is stored in the log.
@@ -161,6 +165,15 @@ impl Fleet {
             .filter(|service| is_member(service, stack))
     }
 
+    /// Whether `name` is a job that is in the middle of its work. No release interrupts it.
+    pub(crate) fn has_running_job(&self, name: &str) -> bool {
+        let job = self.service(name).filter(|service| service.is_job);
+        job.is_some_and(|job| {
+            let mut tasks = self.view.tasks.of_service(job.id);
+            tasks.any(|task| self.view.is_running_job(task))
+        })
+    }
+
     /// The service `name` in the release `number`.
     pub(crate) fn release_service(
         &self,
@@ -187,6 +200,17 @@ impl Fleet {
             let services = releases.flat_map(|number| self.release_services(name, number));
             services.map(|service| &service.spec)
         })
+    }
+
+    /// The specifications in the kept releases of `stack`.
+    pub fn specs_in_history<'a>(&'a self, stack: &'a str) -> impl Iterator<Item = &'a Spec> {
+        let history = self
+            .stacks
+            .get(stack)
+            .into_iter()
+            .flat_map(|it| &it.history);
+        let services = history.flat_map(|info| self.release_services(stack, info.number));
+        services.map(|service| &service.spec)
     }
 
     /// The specifications in all releases that are kept.

@@ -2,7 +2,7 @@
 //! all use the result, so none of them can promise something else than the others.
 
 use super::driver::{has_completed, needs_retry};
-use super::{Stack, Submission, effects};
+use super::{Stack, Submission, effects, mounts};
 use crate::Fleet;
 use base::error::Refusal;
 use base::records::{Refused, refuse};
@@ -22,12 +22,14 @@ pub struct Plan {
     pub same_as: Option<u64>,
 }
 
-/// What happens to the services of the stack that are not in the request.
-#[derive(Clone, Copy)]
-pub struct Orphans<'a> {
-    pub are_removed: bool,
+#[derive(Clone, Copy, Default)]
+pub struct ApplyOptions<'a> {
+    /// Whether the services of the stack that are not in the request are removed.
+    pub remove_orphans: bool,
     /// These are in the file, but their profile is not enabled. They always stay.
     pub inactive: &'a [String],
+    /// Whether a path at which a service has its data may get other files.
+    pub switch_mounts: bool,
 }
 
 /// Plans an `apply` of `services`, which are in dependency order.
@@ -35,7 +37,7 @@ pub fn apply(
     fleet: &Fleet,
     stack: &str,
     services: Vec<ReleaseService>,
-    orphans: Orphans<'_>,
+    options: ApplyOptions<'_>,
 ) -> Result<Plan, Refused> {
     check_request(fleet, stack, &services)?;
 
@@ -44,10 +46,13 @@ pub fn apply(
     let jobs = BTreeSet::from_iter(jobs.map(|link| link.service.clone()));
 
     let mut planner = Planner::new(fleet, stack, ReleaseOrigin::Apply);
+    planner.repeated_jobs = repeated_jobs(fleet, stack, &services);
     for mut service in services {
         service.is_job |= jobs.contains(service.name());
         if let Some(old) = fleet.stack_service(stack, service.name()) {
-            check_project_dirs(&old.current.spec, &service.spec)?;
+            if !options.switch_mounts {
+                mounts::check_switches(&old.current.spec, &service.spec)?;
+            }
             inherit(&mut service.spec, &old.current.spec);
         }
         planner.add(service);
@@ -55,9 +60,9 @@ pub fn apply(
 
     for old in planner.others() {
         let name = &old.current.spec.name;
-        if orphans.inactive.contains(name) {
+        if options.inactive.contains(name) {
             planner.keep(old, "its profile is not enabled");
-        } else if orphans.are_removed {
+        } else if options.remove_orphans {
             planner.remove(old);
         } else {
             planner.check_not_in_the_way(old)?;
@@ -65,6 +70,36 @@ pub fn apply(
         }
     }
     Ok(planner.finish())
+}
+
+/// The jobs that run again although they may be unchanged, because their work may be missing: a
+/// service that waits for one gets another image, as after a rollback and a restore of the data; or
+/// a service on which it depends gets another volume.
+fn repeated_jobs(fleet: &Fleet, stack: &str, services: &[ReleaseService]) -> BTreeSet<String> {
+    let has_new_image = |service: &&ReleaseService| {
+        let old = fleet.stack_service(stack, service.name());
+        old.is_none_or(|old| old.current.spec.image != service.spec.image)
+    };
+    let updated = services.iter().filter(has_new_image);
+    let links = updated.flat_map(|service| &service.dependencies);
+    let jobs = links.filter(|link| link.condition == DependencyCondition::Completed);
+
+    let has_new_volume = |name: &str| {
+        let new = services.iter().find(|service| service.name() == name);
+        let old = fleet
+            .stack_service(stack, name)
+            .map(|old| old.current.spec.writable_data());
+        new.zip(old)
+            .is_some_and(|(new, old)| new.spec.writable_data().iter().any(|it| !old.contains(it)))
+    };
+    let on_new_data = services.iter().filter(|service| {
+        let mut links = service.dependencies.iter();
+        links.any(|link| has_new_volume(&link.service))
+    });
+
+    let names = jobs.map(|link| &link.service);
+    let names = names.chain(on_new_data.map(|service| &service.spec.name));
+    names.cloned().collect()
 }
 
 /// Plans the return to the release `to`. By default, that is the one before the newest.
@@ -92,6 +127,7 @@ pub fn rollback(fleet: &Fleet, stack: &str, to: Option<u64>) -> Result<Plan, Ref
     let jobs = BTreeSet::from_iter(jobs.map(ReleaseService::name));
     for service in services {
         if !service.is_job {
+            mounts::check_project_volumes_exist(fleet, stack, &service.spec)?;
             let mut service = service.clone();
             service
                 .dependencies
@@ -177,6 +213,8 @@ struct Planner<'a> {
     changes: Vec<ServiceChange>,
     /// The services that get new tasks.
     replaced: BTreeSet<String>,
+    /// The jobs that run again if they have completed.
+    repeated_jobs: BTreeSet<String>,
 }
 
 impl<'a> Planner<'a> {
@@ -196,6 +234,7 @@ impl<'a> Planner<'a> {
             },
             changes: Vec::new(),
             replaced: BTreeSet::new(),
+            repeated_jobs: BTreeSet::new(),
         }
     }
 
@@ -240,7 +279,10 @@ impl<'a> Planner<'a> {
             let mut dependencies = new.dependencies.iter();
             let follows = dependencies.any(|it| it.restart && self.replaced.contains(&it.service));
             let is_retried = (is_diverged || new.is_job) && needs_retry(self.fleet, old);
-            if (follows || is_retried) && new.spec.builtin.is_none() {
+            let is_repeated = self.repeated_jobs.contains(&current.name)
+                && has_completed(self.fleet, old)
+                && !self.is_deploying(&current.name);
+            if (follows || is_retried || is_repeated) && new.spec.builtin.is_none() {
                 new.spec.restarts = next_restart(old);
             }
         }
@@ -267,6 +309,13 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Whether the release in progress has written the service `name`.
+    fn is_deploying(&self, name: &str) -> bool {
+        self.record.is_some_and(|stack| {
+            stack.progress.is_some() && !stack.is_rolling_back() && stack.diverged.contains(name)
+        })
+    }
+
     /// The services of the stack that the release does not have so far.
     fn others(&self) -> Vec<&'a Service> {
         let services = &self.submission.services;
@@ -286,7 +335,9 @@ impl<'a> Planner<'a> {
 
     /// `earlier` is what the job was in the release that is restored.
     fn keep_job(&mut self, job: &Service, earlier: &Spec) {
-        let reason = if job.current.spec.has_same_definition(earlier) {
+        let reason = if self.fleet.has_running_job(&job.current.spec.name) {
+            "this job is still running; it is neither stopped nor undone"
+        } else if job.current.spec.has_same_definition(earlier) {
             "a rollback runs no job again"
         } else {
             "a later version of this job has run; that is not undone"
@@ -428,26 +479,6 @@ fn check_request(fleet: &Fleet, stack: &str, services: &[ReleaseService]) -> Res
             let owner = owner.map_or("no stack".to_owned(), |other| format!("stack {other}"));
             let message = format!(
                 "service {name} exists, and belongs to {owner}: remove it, or use another name"
-            );
-            return refuse(Refusal::Conflict, message);
-        }
-    }
-    Ok(())
-}
-
-/// `./d/sub` is a volume of its own, but a part of that of `./d` if the file mounts both. A change
-/// between the two must not hide what tasks have written.
-fn check_project_dirs(old: &Spec, new: &Spec) -> Result<(), Refused> {
-    for before in old.volumes.iter().filter(|mount| mount.no_copy) {
-        let mut mounts = new.volumes.iter();
-        let after = mounts.find(|mount| mount.no_copy && mount.target == before.target);
-        if let Some(after) = after
-            && after.volume != before.volume
-            && after.subpath != before.subpath
-        {
-            let message = format!(
-                "{} has the files of {} in volume {}, but would get volume {}, because nested directories share the volume of the outer one: save the files with `volume export`, remove the service, and apply again",
-                old.name, before.target, before.volume, after.volume
             );
             return refuse(Refusal::Conflict, message);
         }

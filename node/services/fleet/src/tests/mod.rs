@@ -264,6 +264,14 @@ impl TestFleet {
         self.apply_ok(Command::WorkerReports { batch });
     }
 
+    fn drain(&mut self, name: &str) {
+        self.apply_ok(Command::WorkerSet {
+            name: name.to_owned(),
+            availability: Some(service::status::Availability::Drain),
+            labels: Default::default(),
+        });
+    }
+
     fn down(&mut self, name: &str) {
         let worker = self.worker(name);
         let changes = vec![(worker.id, worker.epoch, Status::Down)];

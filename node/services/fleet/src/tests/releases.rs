@@ -2,7 +2,7 @@
 
 use super::{TestFleet, seen, spec, with_volume};
 use crate::Command;
-use crate::stack::plan::{self, Orphans, Plan};
+use crate::stack::plan::{self, ApplyOptions, Plan};
 use crate::stack::{Stack, Step, driver};
 use base::error::Refusal;
 use base::records::EntryContext;
@@ -14,9 +14,10 @@ use service::spec::{Health, HealthCheck, OnFailure, Order, RestartCondition};
 use service::{Desired, State};
 use worker_protocol::report::Observation;
 
-const KEEP_ORPHANS: Orphans<'static> = Orphans {
-    are_removed: false,
+const KEEP_ORPHANS: ApplyOptions<'static> = ApplyOptions {
+    remove_orphans: false,
     inactive: &[],
+    switch_mounts: false,
 };
 
 /// A service as a Compose file defines it. Its image is `NAME:TAG`.
@@ -49,6 +50,18 @@ fn application(tag: u32, migration: &str) -> Vec<ReleaseService> {
         restart: false,
     }];
     vec![service("worker", tag, "serve"), migrate, web]
+}
+
+/// Only `web` has the tag.
+fn web_and_database(tag: u32, behavior: &str) -> Vec<ReleaseService> {
+    let mut web = service("web", tag, behavior);
+    web.dependencies = vec![Dependency {
+        service: "shop-db".to_owned(),
+        condition: DependencyCondition::Started,
+        is_optional: false,
+        restart: false,
+    }];
+    vec![database("db", 1, "serve"), web]
 }
 
 impl TestFleet {
@@ -247,8 +260,8 @@ fn a_renamed_service_needs_its_predecessor_removed_and_keeps_the_data_from_it() 
     let refused = plan::apply(&test.cluster.fleet, "shop", renamed.clone(), KEEP_ORPHANS);
     assert!(refused.err().unwrap().message.contains("--remove-orphans"));
 
-    let orphans = Orphans {
-        are_removed: true,
+    let orphans = ApplyOptions {
+        remove_orphans: true,
         ..KEEP_ORPHANS
     };
     test.submit(plan::apply(&test.cluster.fleet, "shop", renamed, orphans).unwrap());
@@ -432,4 +445,104 @@ fn crashing_tasks_give_their_own_volumes_to_a_start_first_update() {
     let release = test.release(shards(2, "serve", Order::StartFirst));
     assert_eq!(release.status, ReleaseStatus::Succeeded, "{release:?}");
     assert_eq!(test.images(), "db:2 db:2");
+}
+
+#[test]
+fn a_release_waits_for_a_running_migration_and_so_does_a_drain() {
+    let mut test = TestFleet::shop();
+    test.release(application(1, "complete"));
+    test.release(application(2, "serve"));
+    let job = test.service("shop-migrate").id;
+    let running = test
+        .cluster
+        .fleet
+        .view
+        .tasks
+        .of_service(job)
+        .last()
+        .unwrap()
+        .clone();
+
+    let worker = test.cluster.fleet.view.worker_name(running.worker.unwrap());
+    test.drain(&worker);
+    test.submit(test.plan_apply(application(3, "complete")));
+    assert_eq!(test.settle().status, ReleaseStatus::Deploying);
+    assert_eq!(test.task(running.id.0).desired, Desired::Run);
+
+    test.report(running.id.0, State::Complete);
+    assert_eq!(test.settle().status, ReleaseStatus::Succeeded);
+    assert_eq!(test.images(), "web:3 worker:3");
+}
+
+#[test]
+fn a_version_that_was_rolled_back_gets_its_migration_again() {
+    let mut test = TestFleet::shop();
+    test.release(application(1, "complete"));
+    test.release(application(2, "complete"));
+    test.roll_back_to(None);
+    assert_eq!(test.task_count("shop-migrate"), 2);
+
+    test.release(application(2, "complete"));
+    assert_eq!(test.task_count("shop-migrate"), 3);
+    assert!(
+        test.plan_apply(application(2, "complete"))
+            .same_as
+            .is_some()
+    );
+}
+
+#[test]
+fn a_stack_stops_in_reverse_dependency_order() {
+    let mut test = TestFleet::shop();
+    test.release(web_and_database(1, "serve"));
+    let task_of = |test: &TestFleet, name| {
+        let tasks = &test.cluster.fleet.view.tasks;
+        tasks
+            .of_service(test.service(name).id)
+            .last()
+            .unwrap()
+            .clone()
+    };
+
+    test.apply_ok(Command::StackControl {
+        name: "shop".to_owned(),
+        action: StackAction::Stop,
+    });
+    test.converge();
+    assert_eq!(task_of(&test, "shop-web").desired, Desired::Stop);
+    assert_eq!(task_of(&test, "shop-db").desired, Desired::Run);
+
+    test.settle();
+    assert_eq!(test.images(), "");
+}
+
+#[test]
+fn a_rollback_does_not_wait_for_a_dependency_that_it_does_not_change() {
+    let mut test = TestFleet::shop();
+    test.release(web_and_database(1, "serve"));
+    test.release(web_and_database(2, "serve"));
+    let volume = &test.cluster.fleet.view.volumes["shop-data"];
+    let worker = test.cluster.fleet.view.worker_name(volume.worker.unwrap());
+    test.drain(&worker);
+    test.settle();
+
+    assert_eq!(test.roll_back_to(None).status, ReleaseStatus::Succeeded);
+    assert_eq!(test.images(), "web:1");
+}
+
+#[test]
+fn a_server_that_exits_with_0_fails_its_release() {
+    let mut test = TestFleet::shop();
+    let worker = |tag, behavior| {
+        let mut worker = service("worker", tag, behavior);
+        worker.spec.restart.condition = RestartCondition::OnFailure;
+        vec![worker]
+    };
+    test.release(worker(1, "serve"));
+
+    assert_eq!(
+        test.release(worker(2, "complete")).status,
+        ReleaseStatus::Failed
+    );
+    assert_eq!(test.images(), "worker:1");
 }

@@ -78,6 +78,12 @@ fn a_run_joins_the_writer_of_its_volume_but_not_with_the_same_command() {
     test.converge();
     test.report(1, State::Running);
 
+    let mut with_backup = with_volume(spec("other", 1), "shared");
+    with_backup.volumes[0].shared = true;
+    test.create(with_backup);
+    test.converge();
+
+    test.refused(run("other", &[]), "must not run twice at once");
     test.refused(run("db", &[]), "must not run twice at once");
     test.apply_ok(run("db", &["dump"]));
     test.converge();

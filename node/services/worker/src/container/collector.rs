@@ -231,7 +231,7 @@ impl Collector {
                     {
                         ImageStatus::Uploaded
                     }
-                    Some(ImagePriority::Rollback) => ImageStatus::Rollback,
+                    Some(ImagePriority::Rollback | ImagePriority::History) => ImageStatus::Rollback,
                     Some(ImagePriority::Standby) => ImageStatus::Standby,
                     Some(ImagePriority::Upload) => ImageStatus::Uploaded,
                     None => ImageStatus::Unused,

@@ -73,12 +73,15 @@ impl Wanted {
                 need,
             }));
         }
-        for (image, secret) in given.retained_images {
-            images.insert(ImageUse {
+        for (kept, need) in [
+            (given.retained_images, ImagePriority::Rollback),
+            (given.released_images, ImagePriority::History),
+        ] {
+            images.extend(kept.into_iter().map(|(image, secret)| ImageUse {
                 image,
                 secret,
-                need: ImagePriority::Rollback,
-            });
+                need,
+            }));
         }
         for request in &given.requests {
             let need = request
