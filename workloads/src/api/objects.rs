@@ -208,6 +208,7 @@ fn check_refusal(exchange: &Exchange, object: Option<Object>) -> Result<(), Stri
     let request = &exchange.request;
     // Tokens expire without an event, and other requests also name a node or an archive.
     let names_more = request.kind() == "token"
+        || exchange.id() == Id::ShowKeptLog
         || request.kind() == "volume"
             && !matches!(exchange.id(), Id::ShowVolume | Id::RemoveVolume);
     ensure!(

@@ -365,7 +365,7 @@ fn is_unhealthy(launch: &Launch, age: Duration) -> bool {
         if failures < launch.checks.len() {
             failures >= health.retries as usize
         } else {
-            failures > 0 && clock_ms_max(age) >= start_ms
+            !launch.spec.serve_unhealthy && failures > 0 && clock_ms_max(age) >= start_ms
         }
     })
 }

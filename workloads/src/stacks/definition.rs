@@ -201,6 +201,9 @@ impl Definition {
         };
         service.draw_command(&features, rng);
         service.draw_policies(stacks.must_drain, rng);
+        if service.has_health && role != Role::Agent && rng.random_bool(0.15) {
+            service.omit_swarm_keys();
+        }
         if allows(Feature::Images) {
             service.image = if service.is_broken && rng.random() {
                 "sim:mistyped".to_owned()
@@ -313,6 +316,17 @@ impl Definition {
         }
         if self.role == Role::Cron {
             self.options["x-schedule"] = json!("* * * * *");
+        }
+    }
+
+    /// As in a file for Docker Compose, under which a task that was never healthy keeps running.
+    fn omit_swarm_keys(&mut self) {
+        self.options["deploy"] = json!({});
+        self.options["restart"] = json!("always");
+        self.options["healthcheck"]["timeout"] = json!("500ms");
+        self.rolls_back = false;
+        if self.is_broken {
+            self.command = ["sim", "slow-start", "1h"].map(str::to_owned).into();
         }
     }
 
