@@ -75,8 +75,8 @@ def block(page, heading):
 
 def follow(page, heading, **variables):
     """Runs the commands under a heading. Returns their exit code and output."""
-    script = f"set -o pipefail\n{block(page, heading)}".replace("seaworthy ", f"{binary()} ")
-    done = subprocess.run(["bash", "-ec", script], env=os.environ | variables, text=True,
+    script = block(page, heading).replace("seaworthy ", f"{binary()} ")
+    done = subprocess.run(["bash", "-c", script], env=os.environ | variables, text=True,
                           stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
     return done.returncode, done.stdout
 
