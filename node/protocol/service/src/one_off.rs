@@ -46,7 +46,7 @@ pub struct Attach {
 /// How a run differs from the tasks of its service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-#[schemars(example = RunOptions::default())]
+#[schemars(example = RunOptions { command: vec!["./migrate".to_owned()], ..RunOptions::default() })]
 pub struct RunOptions {
     /// Replaces the service's command, and keeps its entrypoint.
     #[serde(skip_serializing_if = "Vec::is_empty")]

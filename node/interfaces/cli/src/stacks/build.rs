@@ -9,9 +9,10 @@ use crate::{Context, Error};
 use api_types::Call;
 use api_types::images::PlatformsRequest;
 use api_types::operations::{ListVolumes, ShowPlatforms};
-use api_types::params::IMAGE;
+use api_types::params::{IMAGE, NAME_PREFIX};
 use api_types::services::ServiceInfo;
 use api_types::volumes::VolumeInfo;
+use base::error::Code;
 use client::remote::Remote;
 use compose::project::{Build, Stack};
 use service::release::DependencyCondition;
@@ -112,12 +113,7 @@ impl StackImages<'_> {
         let is_new = |spec: &Spec| spec.stack.is_some() && self.current(spec).is_none();
         let mut volumes = Vec::new();
         if specs.iter().any(is_new) {
-            volumes = self
-                .remote
-                .list(Call::<ListVolumes>::new())
-                .await?
-                .0
-                .volumes;
+            volumes = self.visible_volumes().await?;
         }
 
         let now_ms = self.remote.clock.wall_ms();
@@ -136,6 +132,18 @@ impl StackImages<'_> {
             }
         }
         Ok(kept)
+    }
+
+    /// An API key may be limited to the prefix of the stack, or have no permission for volumes.
+    async fn visible_volumes(&self) -> Result<Vec<VolumeInfo>, Error> {
+        for prefix in [String::new(), format!("{}-", self.stack.name)] {
+            let call = Call::<ListVolumes>::new().with(&NAME_PREFIX, prefix);
+            match self.remote.list(call).await {
+                Err(Error::Remote(error)) if error.code == Code::Forbidden => {}
+                response => return Ok(response?.0.volumes),
+            }
+        }
+        Ok(Vec::new())
     }
 
     /// The service whose image `spec` gets. As in Compose, one that is new to a tag gets what the

@@ -45,6 +45,12 @@ pub fn apply(
     let jobs = dependencies.filter(|link| link.condition == DependencyCondition::Completed);
     let jobs = BTreeSet::from_iter(jobs.map(|link| link.service.clone()));
 
+    let orphans = fleet.stack_services(stack).map(|old| &*old.current.spec);
+    let kept = Vec::from_iter(orphans.filter(|old| {
+        services.iter().all(|new| new.name() != old.name)
+            && (!options.remove_orphans || options.inactive.contains(&old.name))
+    }));
+
     let mut planner = Planner::new(fleet, stack, ReleaseOrigin::Apply);
     planner.repeated_jobs = repeated_jobs(fleet, stack, &services);
     for mut service in services {
@@ -54,6 +60,7 @@ pub fn apply(
                 mounts::check_switches(&old.current.spec, &service.spec)?;
             }
             inherit(&mut service.spec, &old.current.spec);
+            keep_sharing(&mut service.spec, &old.current.spec, &kept);
         }
         planner.add(service);
     }
@@ -484,6 +491,17 @@ fn check_request(fleet: &Fleet, stack: &str, services: &[ReleaseService]) -> Res
         }
     }
     Ok(())
+}
+
+/// A volume stays shared while one of the `kept` services, which the file lacks, mounts it.
+fn keep_sharing(new: &mut Spec, old: &Spec, kept: &[&Spec]) {
+    for mount in &mut new.volumes {
+        let shares_it = |spec: &Spec| {
+            let mut mounts = spec.volumes.iter();
+            mounts.any(|other| other.shared && other.volume == mount.volume)
+        };
+        mount.shared |= shares_it(old) && kept.iter().any(|spec| shares_it(spec));
+    }
 }
 
 /// Keeps what a Compose file does not say, so that it is no reason for new tasks.

@@ -6,6 +6,7 @@ use crate::stack::plan::{self, ApplyOptions, Plan};
 use crate::stack::{Stack, Step, driver};
 use base::error::Refusal;
 use base::records::EntryContext;
+use scheduler::model::Task;
 use service::release::{
     Dependency, DependencyCondition, RELEASES_KEPT, ReleaseInfo, ReleaseOrigin, ReleaseService,
     ReleaseStatus, StackAction,
@@ -150,6 +151,16 @@ impl TestFleet {
         let mut images = Vec::from_iter(specs.filter_map(|spec| spec.image.clone()));
         images.sort();
         images.join(" ")
+    }
+
+    fn newest_task(&self, name: &str) -> Task {
+        let tasks = self
+            .cluster
+            .fleet
+            .view
+            .tasks
+            .of_service(self.service(name).id);
+        tasks.last().unwrap().clone()
     }
 
     fn task_count(&self, name: &str) -> usize {
@@ -300,7 +311,9 @@ fn a_later_release_replaces_one_in_progress_and_its_failure_undoes_both() {
     let mut third = application(2, "fail");
     third.truncate(2);
     third[1].is_job = true;
-    test.release(third);
+    test.submit(test.plan_apply(third));
+    test.report(test.newest_task("shop-migrate").id.0, State::Complete);
+    test.settle();
     assert_eq!(test.stack().history[1].status, ReleaseStatus::Failed);
     assert_eq!(test.images(), "web:1 worker:1");
 
@@ -452,16 +465,7 @@ fn a_release_waits_for_a_running_migration_and_so_does_a_drain() {
     let mut test = TestFleet::shop();
     test.release(application(1, "complete"));
     test.release(application(2, "serve"));
-    let job = test.service("shop-migrate").id;
-    let running = test
-        .cluster
-        .fleet
-        .view
-        .tasks
-        .of_service(job)
-        .last()
-        .unwrap()
-        .clone();
+    let running = test.newest_task("shop-migrate");
 
     let worker = test.cluster.fleet.view.worker_name(running.worker.unwrap());
     test.drain(&worker);
@@ -495,22 +499,14 @@ fn a_version_that_was_rolled_back_gets_its_migration_again() {
 fn a_stack_stops_in_reverse_dependency_order() {
     let mut test = TestFleet::shop();
     test.release(web_and_database(1, "serve"));
-    let task_of = |test: &TestFleet, name| {
-        let tasks = &test.cluster.fleet.view.tasks;
-        tasks
-            .of_service(test.service(name).id)
-            .last()
-            .unwrap()
-            .clone()
-    };
 
     test.apply_ok(Command::StackControl {
         name: "shop".to_owned(),
         action: StackAction::Stop,
     });
     test.converge();
-    assert_eq!(task_of(&test, "shop-web").desired, Desired::Stop);
-    assert_eq!(task_of(&test, "shop-db").desired, Desired::Run);
+    assert_eq!(test.newest_task("shop-web").desired, Desired::Stop);
+    assert_eq!(test.newest_task("shop-db").desired, Desired::Run);
 
     test.settle();
     assert_eq!(test.images(), "");
@@ -536,6 +532,7 @@ fn a_server_that_exits_with_0_fails_its_release() {
     let worker = |tag, behavior| {
         let mut worker = service("worker", tag, behavior);
         worker.spec.restart.condition = RestartCondition::OnFailure;
+        worker.spec.update.monitor_ms = 5_000;
         vec![worker]
     };
     test.release(worker(1, "serve"));
@@ -545,4 +542,17 @@ fn a_server_that_exits_with_0_fails_its_release() {
         ReleaseStatus::Failed
     );
     assert_eq!(test.images(), "worker:1");
+}
+
+#[test]
+fn a_forgotten_service_keeps_sharing_its_volume() {
+    let mut test = TestFleet::shop();
+    let mut both = vec![database("web", 1, "serve"), database("backup", 1, "serve")];
+    for service in &mut both {
+        service.spec.volumes[0].shared = true;
+    }
+    test.release(both);
+
+    let plan = test.plan_apply(vec![database("web", 1, "serve")]);
+    assert_eq!(plan.same_as, Some(1));
 }
