@@ -414,6 +414,9 @@ impl Operator {
 
     /// Returns the output of the command if it fails.
     async fn apply(&self, stack: &str, file: &str) -> Option<String> {
+        let traffic = &self.cluster.traffic;
+        traffic.allow_unhealthy(self.model().serving_unhealthy());
+
         let mut flags = format!("--remove-orphans {TIMEOUTS}");
         if self.model().replication.get(stack) == Some(&Replication::Flag) {
             flags += " --replicate-volumes";

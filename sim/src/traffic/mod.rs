@@ -81,6 +81,8 @@ struct State {
     worker_started: Duration,
     /// From when on a removed machine or an idle timeout may break any connection.
     breaks_from: Option<Duration>,
+    /// The services whose files may lack Swarm's keys, so that starting tasks can get requests.
+    serving_unhealthy: BTreeSet<String>,
     /// In the order of their arrival.
     requests: Vec<Request>,
     /// Calls per second that steps have set, by caller.
@@ -114,6 +116,10 @@ impl Traffic {
 
     pub(crate) fn servers(&self) -> Vec<Arc<Server>> {
         self.state().servers.values().cloned().collect()
+    }
+
+    pub(crate) fn allow_unhealthy(&self, services: impl Iterator<Item = String>) {
+        self.state().serving_unhealthy.extend(services);
     }
 
     pub(crate) fn allow_breaks(&self, from: Duration) {

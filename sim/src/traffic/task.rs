@@ -242,6 +242,7 @@ impl Server {
             .next()
             .and_then(|id| id.parse().ok())
             .unwrap_or(0);
+        let serves_unhealthy = state.serving_unhealthy.contains(&own.spec.name);
         let (order, processes) = state
             .orders
             .get_mut(&id)
@@ -258,7 +259,7 @@ impl Server {
             .as_ref()
             .is_some_and(|targets| !targets.contains(&here))
             || to.slot.is_some_and(|slot| slot != own.slot)
-            || is_starting && to.ingress != Ingress::Name
+            || is_starting && to.ingress != Ingress::Name && !serves_unhealthy
         {
             let name = self.name();
             traffic.recorder.fail(failure!(

@@ -120,6 +120,8 @@ pub struct Definition {
     /// The revision of the service on which it depends, and the condition.
     pub(super) needs: Option<(usize, &'static str)>,
     pub(super) has_health: bool,
+    /// Whether its tasks may get requests before their health check has passed.
+    pub(super) serves_unhealthy: bool,
     pub(super) grace_ms: u64,
     pub(super) stop_signal: &'static str,
     /// The worker that a constraint excludes.
@@ -194,6 +196,7 @@ impl Definition {
             password_min: has(Feature::Password).then_some(password),
             needs: None,
             has_health: has(Feature::Health) && !role.is_job(),
+            serves_unhealthy: false,
             grace_ms: rng.random_range(250..600),
             stop_signal: one_of(&["SIGTERM", "SIGINT", "SIGQUIT"], rng),
             avoids: None,
@@ -325,6 +328,7 @@ impl Definition {
         self.options["restart"] = json!("always");
         self.options["healthcheck"]["timeout"] = json!("500ms");
         self.rolls_back = false;
+        self.serves_unhealthy = true;
         if self.is_broken {
             self.command = ["sim", "slow-start", "1h"].map(str::to_owned).into();
         }

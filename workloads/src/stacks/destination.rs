@@ -114,6 +114,13 @@ impl Stacks {
         wanted.filter(|service| !service.role.is_job() && service.replicas > 0)
     }
 
+    /// The services that any revision has allowed to serve before they are healthy.
+    pub fn serving_unhealthy(&self) -> impl Iterator<Item = String> {
+        let revisions = self.revisions.iter();
+        let tolerant = revisions.filter(|service| service.serves_unhealthy);
+        tolerant.map(Definition::name)
+    }
+
     /// Ports that may have been published, and are not any more.
     pub fn former_ports(&self) -> std::collections::BTreeSet<u16> {
         let is_former = |port: &u16| self.wanted.values().all(|it| it.port != Some(*port));
