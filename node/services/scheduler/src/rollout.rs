@@ -211,6 +211,15 @@ impl<'a> Round<'a> {
             return preferred.version == other.version
                 || !is_on_trial && self.is_proven(service, preferred);
         }
+        // Two crash loops of old versions would keep the current one out of their slot.
+        let is_outdated = preferred.version != service.current.template_version;
+        if is_outdated
+            && service.rollout.is_moving()
+            && preferred.has_run()
+            && !other.is_available()
+        {
+            return true;
+        }
         // A copy that should only move for a better spread stays where it is instead.
         if preferred.state != State::Pending || service.rebalancing {
             return false;

@@ -556,3 +556,22 @@ fn a_forgotten_service_keeps_sharing_its_volume() {
     let plan = test.plan_apply(vec![database("web", 1, "serve")]);
     assert_eq!(plan.same_as, Some(1));
 }
+
+#[test]
+fn a_fix_replaces_two_versions_that_crash_in_one_slot() {
+    let mut test = TestFleet::shop();
+    let web = |tag, behavior| {
+        let mut web = service("web", tag, behavior);
+        web.spec.update.order = Order::StartFirst;
+        web.spec.update.surge_max = 1;
+        vec![web]
+    };
+    for tag in [1, 2] {
+        test.submit(test.plan_apply(web(tag, "loop")));
+        (0..3).for_each(|_| test.run_round());
+    }
+    assert_eq!(test.task_count("shop-web"), 2);
+
+    assert_eq!(test.release(web(3, "serve")).failure, None);
+    assert_eq!(test.images(), "web:3");
+}
