@@ -323,9 +323,9 @@ impl Model<'_> {
                     _ => text(&request.referent["service"]),
                 };
                 let on_service = |extra| self.on(extra, "service", service);
-                on_service("exec")
-                    .min(on_service("host-commands"))
-                    .min(Either)
+                // The services that can run have no image.
+                let on_host = on_service("host-commands").max(only_if(!is_runnable(service)));
+                on_service("exec").min(on_host).min(Either)
             }
             ExtraPermission::SecretValue => self.secret_value(name),
             ExtraPermission::ForcedRemoval if request.param("force") != Some("true") => Allowed,
