@@ -13,7 +13,7 @@ use base::types::{Index, NodeId, Term};
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use std::cell::Cell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 /// What the memory holds of every entry.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +45,8 @@ pub struct Log {
     missed: Cell<bool>,
     /// The newest snapshot for followers: metadata, and size and checksum of the file as data.
     snapshot: Option<Snapshot>,
+    /// For members that were removed: an index up to which no snapshot is meant for them.
+    removed: BTreeMap<NodeId, Index>,
 }
 
 impl Log {
@@ -179,12 +181,20 @@ impl Log {
         self.snapshot = None;
     }
 
+    /// If `member` is added again, it gets no snapshot up to `index`, although that may list it.
+    pub fn withhold_snapshots(&mut self, member: NodeId, index: Index) {
+        self.removed.insert(member, index);
+    }
+
     /// The snapshot for member `to`. None if the snapshot is from before `to` became a member: a
     /// node must not install a state in which it does not exist.
     pub fn snapshot_for(&self, to: NodeId) -> Option<&Snapshot> {
         self.snapshot.as_ref().filter(|snapshot| {
-            let conf = snapshot.get_metadata().get_conf_state();
-            conf.voters.contains(&to.0) || conf.learners.contains(&to.0)
+            let metadata = snapshot.get_metadata();
+            let conf = metadata.get_conf_state();
+            let is_listed = conf.voters.contains(&to.0) || conf.learners.contains(&to.0);
+            let removed = self.removed.get(&to);
+            is_listed && removed.is_none_or(|index| metadata.index > index.0)
         })
     }
 
@@ -379,6 +389,21 @@ mod tests {
             HardState::default(),
             ConfState::default(),
         )
+    }
+
+    #[test]
+    fn a_member_that_returns_gets_no_snapshot_from_before_its_removal() {
+        let mut log = log();
+        log.withhold_snapshots(NodeId(2), Index(5));
+        for (index, is_offered) in [(4, false), (6, true)] {
+            let mut snapshot = Snapshot::default();
+            snapshot.mut_metadata().index = index;
+            snapshot.mut_metadata().mut_conf_state().learners = vec![2, 3];
+            log.set_snapshot(snapshot);
+
+            assert_eq!(log.snapshot_for(NodeId(2)).is_some(), is_offered);
+            assert!(log.snapshot_for(NodeId(3)).is_some());
+        }
     }
 
     #[test]

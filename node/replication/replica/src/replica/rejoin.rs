@@ -37,7 +37,12 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn track_removal(&mut self, change: &ConfChange) {
         if self.leads() && change.get_change_type() == ConfChangeType::RemoveNode {
             let sent = (self.core.term(), self.core.log().last().0);
-            self.rejoins.removed.insert(NodeId(change.node_id), sent);
+            let member = NodeId(change.node_id);
+            self.rejoins.removed.insert(member, sent);
+
+            // `admit` would drop the acknowledgement of an older snapshot, again and again.
+            let commit = self.core.commit();
+            self.core.log_mut().withhold_snapshots(member, commit);
         }
     }
 
