@@ -181,6 +181,11 @@ fn contradiction(
             .command
             .iter()
             .any(|word| word == "refuse" || word == "prepare-fails");
+    // A task that must not restart ends with its worker, or with the mount of its volume.
+    let has_seen_shutdown = process.as_ref().is_some_and(|it| it.1.has_seen_shutdown);
+    let may_stop = spec.lease
+        || spec.restart.condition == RestartCondition::Never
+            && (has_seen_shutdown || !task.volumes.is_empty());
     match task.state {
         // A worker forgets a removed task, and may register before it has reported the exit.
         state if state.is_end() && task.desired == Desired::Remove => {
@@ -189,7 +194,7 @@ fn contradiction(
         State::Running if !task.restarting && !was_healthy => Some("it was never healthy"),
         State::Failed if !may_fail => Some("it has restarts left"),
         State::Rejected if !may_be_rejected => Some("it could run"),
-        State::Stopped if task.desired == Desired::Run && !spec.lease => Some("it is wanted"),
+        State::Stopped if task.desired == Desired::Run && !may_stop => Some("it is wanted"),
         State::Complete if process.is_none() => Some("it never ran"),
         state if state.is_end() => {
             // The exit status of a process that dies with its worker is lost.

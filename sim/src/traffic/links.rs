@@ -14,7 +14,8 @@ const API_PORT: u16 = 8_001;
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long a connection may outlive its path.
 const RESET_MAX: Duration = Duration::from_secs(7);
-/// The same if one direction works: the peer's data arrives until that has given up.
+/// The same if one direction works: the peer's data arrives until that has given up. A server's end
+/// gets this time too: a request that it reads late from its buffer counts as a sign of life.
 const ONE_WAY_RESET_MAX: Duration = Duration::from_secs(11);
 /// The same for a manager's built-in service. Its probe must fail twice, after up to two pauses.
 /// A connection that is still being opened has a timeout that no time scale shortens.
@@ -55,7 +56,7 @@ pub(crate) async fn check(cluster: Cluster) {
             let limit = match (path.working_directions, end.port) {
                 (0, ETCD_PORT | KAFKA_PORT) => BUILTIN_RESET_MAX,
                 (_, ETCD_PORT | KAFKA_PORT) => ONE_WAY_RESET_MAX,
-                (0, _) => scale.of(RESET_MAX),
+                (0, _) if !end.is_accepted => scale.of(RESET_MAX),
                 _ => scale.of(ONE_WAY_RESET_MAX),
             };
             if path.working_directions == 2 {

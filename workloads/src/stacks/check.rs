@@ -274,7 +274,7 @@ impl Stacks {
                 "no_grace_period: it was killed after {grace:?}"
             );
         }
-        if launch.has_seen_shutdown || is_unhealthy(launch, signalled - run.started) {
+        if launch.has_seen_shutdown || is_unhealthy(run, launch, signalled - run.started) {
             return Ok(());
         }
         let was_told = observed
@@ -353,7 +353,7 @@ fn check_restart((run, launch): &Process, all: &[Process]) -> Result<(), Failure
 }
 
 /// Whether its health checks are a reason to stop a process of this `age`.
-fn is_unhealthy(launch: &Launch, age: Duration) -> bool {
+fn is_unhealthy(run: &TaskProcess, launch: &Launch, age: Duration) -> bool {
     launch.spec.health.as_ref().is_some_and(|health| {
         let failures = launch
             .checks
@@ -365,7 +365,9 @@ fn is_unhealthy(launch: &Launch, age: Duration) -> bool {
         if failures < launch.checks.len() {
             failures >= health.retries as usize
         } else {
-            !launch.spec.serve_unhealthy && failures > 0 && clock_ms_max(age) >= start_ms
+            // An earlier attempt may have been healthy.
+            let is_tolerated = launch.spec.serve_unhealthy && run.attempt == 1;
+            !is_tolerated && failures > 0 && clock_ms_max(age) >= start_ms
         }
     })
 }
