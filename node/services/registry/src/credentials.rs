@@ -6,7 +6,6 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use oci_client::secrets::RegistryAuth;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -16,6 +15,12 @@ pub(crate) struct Credentials {
     /// By registry.
     #[serde(default)]
     auths: BTreeMap<String, Entry>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Login {
+    pub(crate) user: String,
+    pub(crate) password: String,
 }
 
 /// The credentials for one registry.
@@ -46,20 +51,28 @@ impl Credentials {
     }
 
     /// The credentials for `registry` (`host` or `host:port`).
-    pub(crate) fn of(&self, registry: &str) -> RegistryAuth {
+    pub(crate) fn of(&self, registry: &str) -> Option<Login> {
         let mut entries = self.auths.iter();
         let found = entries.find(|(name, _)| host(name) == host(registry));
         let auth = found.map(|(_, entry)| entry.auth());
         // Unreadable entries were already refused by `parse`.
-        auth.and_then(Result::ok).unwrap_or(RegistryAuth::Anonymous)
+        auth.and_then(Result::ok)
+    }
+}
+
+impl Login {
+    fn new(user: &str, password: &str) -> Self {
+        Login {
+            user: user.to_owned(),
+            password: password.to_owned(),
+        }
     }
 }
 
 impl Entry {
-    fn auth(&self) -> Result<RegistryAuth, &'static str> {
+    fn auth(&self) -> Result<Login, &'static str> {
         if !self.username.is_empty() {
-            let (name, password) = (self.username.clone(), self.password.clone());
-            return Ok(RegistryAuth::Basic(name, password));
+            return Ok(Login::new(&self.username, &self.password));
         }
         if self.auth.is_empty() {
             return Err(
@@ -69,7 +82,7 @@ impl Entry {
         let bytes = BASE64_STANDARD.decode(self.auth.trim_end_matches('\0'));
         let text = bytes.ok().and_then(|bytes| String::from_utf8(bytes).ok());
         match text.as_deref().and_then(|text| text.split_once(':')) {
-            Some((name, password)) => Ok(RegistryAuth::Basic(name.to_owned(), password.to_owned())),
+            Some((user, password)) => Ok(Login::new(user, password)),
             None => Err("`auth` is not user:password in base64"),
         }
     }
@@ -94,11 +107,14 @@ mod tests {
             "https://index.docker.io/v1/": {"auth": "bWU6c2VjcmV0"},
             "ghcr.io": {"username": "you", "password": "a:b"}}, "credsStore": "x"}"#;
         let credentials = Credentials::parse(text).unwrap();
-        let basic = |name: &str, password: &str| RegistryAuth::Basic(name.into(), password.into());
-        assert_eq!(credentials.of("index.docker.io"), basic("me", "secret"));
-        assert_eq!(credentials.of("docker.io"), basic("me", "secret"));
-        assert_eq!(credentials.of("ghcr.io"), basic("you", "a:b"));
-        assert_eq!(credentials.of("ghcr.io:444"), RegistryAuth::Anonymous);
+        let login = |registry| {
+            let login = credentials.of(registry)?;
+            Some(format!("{} {}", login.user, login.password))
+        };
+        assert_eq!(login("index.docker.io").unwrap(), "me secret");
+        assert_eq!(login("docker.io").unwrap(), "me secret");
+        assert_eq!(login("ghcr.io").unwrap(), "you a:b");
+        assert_eq!(login("ghcr.io:444"), None);
     }
 
     #[test]

@@ -41,7 +41,7 @@ impl Hosts {
         let hosts: Hosts = toml::from_str(text).map_err(|error| error.to_string())?;
         let registry_of = |name: &str| {
             let parsed = reference::parse(&format!("{name}/a/b"));
-            parsed.map(|reference| reference.registry().to_owned())
+            parsed.map(|reference| reference.registry)
         };
         for host in hosts.plain_http.iter().chain(hosts.mirrors.keys()) {
             if registry_of(host).as_ref() != Some(host) {
@@ -63,7 +63,12 @@ impl Hosts {
     pub(crate) fn is_plain(&self, registry: &str) -> bool {
         let is_port = |rest: &str| rest.is_empty() || rest.starts_with(':');
         let is_near = |host: &str| registry.strip_prefix(host).is_some_and(is_port);
-        LOOPBACK.into_iter().any(is_near) || self.plain_http.iter().any(|host| host == registry)
+        LOOPBACK.into_iter().any(is_near) || self.is_listed(registry)
+    }
+
+    /// Whether an admin has named `HOST[:PORT]`. Any stack can serve a port on loopback.
+    pub(crate) fn is_listed(&self, host: &str) -> bool {
+        self.plain_http.iter().any(|listed| listed == host)
     }
 
     /// The references of `image` at its mirrors, in the order in which to try them.
@@ -71,12 +76,10 @@ impl Hosts {
         let Some(reference) = reference::parse(image) else {
             return Vec::new();
         };
-        let version = match reference.digest() {
-            Some(digest) => format!("@{digest}"),
-            None => format!(":{}", reference.tag().unwrap_or("latest")),
-        };
-        let mirrors = self.mirrors.get(reference.registry()).into_iter().flatten();
-        let name = reference.repository();
+        let separator = if reference.digest.is_some() { '@' } else { ':' };
+        let version = format!("{separator}{}", reference.version());
+        let mirrors = self.mirrors.get(&reference.registry).into_iter().flatten();
+        let name = &reference.repository;
         mirrors
             .map(|mirror| format!("{mirror}/{name}{version}"))
             .collect()

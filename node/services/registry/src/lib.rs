@@ -1,42 +1,26 @@
-//! Pulls images from registries: the production implementation of `rt::images`, over HTTPS
-//! with `oci-client` and rustls.
+//! Pulls images from registries: the production implementation of `rt::images`, over HTTPS with
+//! reqwest and rustls.
 //!
 //! A separate crate, so that the simulator links no other HTTP client. Registries on
 //! loopback addresses are accessed without TLS, as container engines do. The node verifies the
 //! responses, not this crate.
 //!
-//! Reading order: this file, the clients; [`credentials`], their credentials; `hosts`, mirrors;
-//! `reference`, names of images.
+//! Reading order: this file, mirrors and credentials; `client`, the protocol; [`credentials`];
+//! `hosts`, the settings of registries; `reference`, names of images.
 
+mod client;
 mod credentials;
 mod hosts;
 mod reference;
 
+use crate::client::{Client, Pull};
 use crate::credentials::Credentials;
-use crate::hosts::{Hosts, SYSTEM_FILE};
+use crate::hosts::Hosts;
 use bytes::Bytes;
-use futures::StreamExt;
-use oci_client::client::{Client, ClientConfig, ClientProtocol};
-use oci_client::errors::{OciDistributionError, OciErrorCode};
-use oci_client::secrets::RegistryAuth;
-use oci_client::{Reference, RegistryOperation};
 use rt::images::{Blob, Error, Images, ImagesDriver};
 use rt::net::BoxFuture;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
-
-/// Timeout of connecting to a registry.
-const CONNECT: Duration = Duration::from_secs(20);
-/// Maximum pause between two reads.
-const SILENCE: Duration = Duration::from_secs(45);
-/// Supported types of manifests and indexes.
-const MANIFESTS: [&str; 4] = [
-    "application/vnd.oci.image.index.v1+json",
-    "application/vnd.oci.image.manifest.v1+json",
-    "application/vnd.docker.distribution.manifest.list.v2+json",
-    "application/vnd.docker.distribution.manifest.v2+json",
-];
 
 /// All registries that this machine can reach.
 #[derive(Clone)]
@@ -44,42 +28,17 @@ struct Registries {
     file: Option<PathBuf>,
     /// The credentials of one service. They are used instead of the file.
     own: Option<String>,
-    /// Clients for the current credentials. Created at the first pull, because many workers never
-    /// pull, and again when the file has changed.
-    cached: Arc<Mutex<Option<Arc<Clients>>>>,
+    /// Created at the first pull, because many workers never pull, and again when the file has
+    /// changed.
+    cached: Arc<Mutex<Option<Arc<Session>>>>,
 }
 
-/// HTTP clients and credentials.
-struct Clients {
+/// Credentials, with the client that has their tokens.
+struct Session {
     /// The text of the credentials file.
     text: String,
     credentials: Credentials,
-    secure: Client,
-    plain: Client,
-}
-
-impl Clients {
-    /// Clients with the credentials in `text`. A client caches the credentials that it was given
-    /// first.
-    fn new(text: String, credentials: Credentials) -> Result<Self, String> {
-        let client = |protocol: ClientProtocol| {
-            let config = ClientConfig {
-                protocol,
-                connect_timeout: Some(CONNECT),
-                read_timeout: Some(SILENCE),
-                ..ClientConfig::default()
-            };
-            // It fails only for lack of CA certificates, which it wants even for plain HTTP.
-            Client::try_from(config)
-                .map_err(|_| "install ca-certificates: image pulls need CA certificates".to_owned())
-        };
-        Ok(Clients {
-            credentials,
-            text,
-            secure: client(ClientProtocol::Https)?,
-            plain: client(ClientProtocol::Http)?,
-        })
-    }
+    client: Client,
 }
 
 /// Access to registries, with the credentials in `file`, which is read again for each pull.
@@ -118,77 +77,59 @@ fn read(file: Option<&Path>) -> Result<String, String> {
     Ok(text.unwrap_or_default())
 }
 
-/// A client for an image's registry.
-struct ImageClient {
-    client: Client,
-    /// The normalized image reference.
-    reference: Reference,
-    auth: RegistryAuth,
-}
-
 impl Registries {
-    /// The clients for the current credentials. Each pull tries again after an error.
-    fn clients(&self) -> Result<Arc<Clients>, String> {
+    /// The session for the current credentials. Each pull tries again after an error.
+    fn session(&self) -> Result<Arc<Session>, String> {
         let text = match &self.own {
             Some(text) => text.clone(),
             None => read(self.file.as_deref())?,
         };
         let mut kept = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(clients) = kept.as_ref().filter(|clients| clients.text == text) {
-            return Ok(Arc::clone(clients));
+        if let Some(session) = kept.as_ref().filter(|session| session.text == text) {
+            return Ok(Arc::clone(session));
         }
 
-        let parsed =
-            credentials(&text).map_err(|why| with_file_name(self.file.as_deref(), &why))?;
-        let clients = Arc::new(Clients::new(text, parsed)?);
-        *kept = Some(Arc::clone(&clients));
-        Ok(clients)
+        let parsed = credentials(&text);
+        let session = Arc::new(Session {
+            credentials: parsed.map_err(|why| with_file_name(self.file.as_deref(), &why))?,
+            client: Client::new()?,
+            text,
+        });
+        *kept = Some(Arc::clone(&session));
+        Ok(session)
     }
 
     /// Sends `request` to the mirrors of `image` in turn, and then to its registry. Each host gets
     /// only its own credentials, and only the registry can say that an image does not exist.
-    fn ask<T, F>(
+    async fn ask<T>(
         &self,
         image: &str,
-        request: impl Fn(ImageClient, String) -> F + Send + Sync + 'static,
-    ) -> BoxFuture<'static, Result<T, Error>>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, Error>> + Send + 'static,
-    {
-        let (this, image) = (self.clone(), image.to_owned());
-        Box::pin(async move {
-            let hosts = Hosts::read().map_err(Error::Unreachable)?;
-            for mirrored in hosts.mirrored(&image) {
-                let found = this.find(&mirrored, &hosts)?;
-                match request(found, mirrored).await {
-                    Ok(response) => return Ok(response),
-                    Err(error) => tracing::warn!(%error, "skipping a registry mirror"),
-                }
+        request: impl for<'a> Fn(Pull<'a>) -> BoxFuture<'a, Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let hosts = Hosts::read().map_err(Error::Unreachable)?;
+        let session = self.session().map_err(Error::Unreachable)?;
+        for mirrored in hosts.mirrored(image) {
+            match request(session.pull(&mirrored, &hosts)?).await {
+                Ok(response) => return Ok(response),
+                Err(error) => tracing::warn!(%error, "skipping a registry mirror"),
             }
-            let found = this.find(&image, &hosts)?;
-            request(found, image).await
-        })
+        }
+        request(session.pull(image, &hosts)?).await
     }
+}
 
-    /// Selects client and credentials for `image`.
-    fn find(&self, image: &str, hosts: &Hosts) -> Result<ImageClient, Error> {
+impl Session {
+    fn pull<'a>(&'a self, image: &str, hosts: &'a Hosts) -> Result<Pull<'a>, Error> {
         let reference = reference::parse(image).ok_or_else(|| {
             let hint = "use host/name:tag or host/name@sha256:...";
             Error::Refused(format!("{image:?} is not an image reference: {hint}"))
         })?;
-        let clients = self.clients().map_err(Error::Unreachable)?;
-        let registry = reference.resolve_registry();
-        let client = if hosts.is_plain(registry) {
-            clients.plain.clone()
-        } else {
-            clients.secure.clone()
-        };
-        let auth = clients.credentials.of(registry);
-        Ok(ImageClient {
-            client,
+        Ok(Pull {
+            client: &self.client,
+            hosts,
+            login: self.credentials.of(&reference.registry),
             reference,
-            auth,
+            what: image.to_owned(),
         })
     }
 }
@@ -204,89 +145,27 @@ impl ImagesDriver for Registries {
     }
 
     fn manifest(&self, image: &str) -> BoxFuture<'static, Result<Bytes, Error>> {
-        self.ask(image, |found, image| async move {
-            let client = found.client;
-            let asked = client.pull_manifest_raw(&found.reference, &found.auth, &MANIFESTS);
-            let (bytes, _) = asked.await.map_err(|error| refusal(&image, &error))?;
-            Ok(bytes)
+        let this = self.clone();
+        let image = image.to_owned();
+        Box::pin(async move {
+            let asked = this.ask(&image, |pull| {
+                Box::pin(async move { pull.manifest().await })
+            });
+            asked.await
         })
     }
 
     fn blob(&self, image: &str, digest: &str) -> BoxFuture<'static, Result<Blob, Error>> {
+        let this = self.clone();
+        let image = image.to_owned();
         let digest = digest.to_owned();
-        self.ask(image, move |found, image| {
-            let digest = digest.clone();
-            async move {
-                let (client, reference) = (found.client, found.reference);
-                let what = format!("{image} (its part {digest})");
-                let pull = RegistryOperation::Pull;
-                let allowed = client.auth(&reference, &found.auth, pull);
-                allowed.await.map_err(|error| refusal(&what, &error))?;
-                let asked = client.pull_blob_stream(&reference, digest.as_str());
-                let sized = asked.await.map_err(|error| refusal(&what, &error))?;
-                Ok(sized.stream.boxed())
-            }
+        Box::pin(async move {
+            let asked = this.ask(&image, |mut pull| {
+                let digest = digest.clone();
+                pull.what += &format!(" (its part {digest})");
+                Box::pin(async move { pull.blob(&digest).await })
+            });
+            asked.await
         })
     }
-}
-
-/// Converts an error of the client; `what` is the requested item.
-fn refusal(what: &str, error: &OciDistributionError) -> Error {
-    use OciDistributionError as Oci;
-    let why = format!("cannot pull {what}: {error}");
-    let private = "; give the service credentials with --registry-secret, or the worker with --registry-credentials, or copy the image into an OCI layout (oci:/path)";
-    match error {
-        Oci::UnauthorizedError { .. } | Oci::AuthenticationFailure(_) => {
-            // Large registries answer like this for a misspelled name, too.
-            Error::Refused(format!(
-                "the image {what} does not exist, or needs credentials{private}"
-            ))
-        }
-        _ if is_missing(error) => Error::NotFound(format!(
-            "the image {what} does not exist: check its name and tag"
-        )),
-        Oci::UrlParseError(_) => Error::Refused(why),
-        Oci::RegistryError { envelope, .. } => {
-            let temporary = |code: &OciErrorCode| matches!(code, OciErrorCode::Toomanyrequests);
-            if envelope.errors.iter().any(|listed| temporary(&listed.code)) {
-                Error::Unreachable(why)
-            } else {
-                Error::Refused(why)
-            }
-        }
-        Oci::ServerError { code, .. }
-            if (400..500).contains(code) && ![408, 429].contains(code) =>
-        {
-            Error::Refused(why)
-        }
-        _ => Error::Unreachable(with_causes(why, error)),
-    }
-}
-
-fn is_missing(error: &OciDistributionError) -> bool {
-    use OciErrorCode::{ManifestUnknown, NameUnknown};
-    match error {
-        OciDistributionError::ImageManifestNotFoundError(_) => true,
-        OciDistributionError::ServerError { code, .. } => *code == 404,
-        OciDistributionError::RegistryError { envelope, .. } => {
-            let mut errors = envelope.errors.iter();
-            errors.any(|listed| matches!(listed.code, ManifestUnknown | NameUnknown))
-        }
-        _ => false,
-    }
-}
-
-/// Appends the causes of an error: a failed request does not itself say that the connection was
-/// refused.
-fn with_causes(mut text: String, error: &dyn std::error::Error) -> String {
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        text += &format!(": {inner}");
-        cause = inner.source();
-    }
-    // What rustls makes of an HTTP response.
-    if text.contains("InvalidContentType") {
-        text += &format!(" (without TLS, list the registry under plain_http in {SYSTEM_FILE})");
-    }
-    text
 }

@@ -1,9 +1,5 @@
-//! Parses image references.
-//!
-//! The parser of `oci-client` allows 128 Unicode letters in a tag. Compiling that pattern takes
-//! about 15 MiB, which a worker never gets back. The OCI specification allows only ASCII.
+//! Parses image references, with the grammar of Docker's `distribution/reference`.
 
-use oci_client::Reference;
 use regex_lite::Regex;
 
 const DOCKER_HUB: &str = "docker.io";
@@ -14,6 +10,31 @@ const LABEL: &str = "[a-zA-Z0-9]+(-+[a-zA-Z0-9]+)*";
 const PART: &str = "[a-z0-9]+(([._]|__|-+)[a-z0-9]+)*";
 const TAG: &str = r"\w[\w.-]{0,127}";
 const DIGEST: &str = "sha256:[a-fA-F0-9]{64}|sha384:[a-fA-F0-9]{96}|sha512:[a-fA-F0-9]{128}";
+
+#[derive(Debug)]
+pub(crate) struct Reference {
+    /// `HOST[:PORT]`.
+    pub(crate) registry: String,
+    pub(crate) repository: String,
+    tag: Option<String>,
+    pub(crate) digest: Option<String>,
+}
+
+impl Reference {
+    /// The server of its registry.
+    pub(crate) fn host(&self) -> &str {
+        match self.registry.as_str() {
+            DOCKER_HUB => "index.docker.io",
+            host => host,
+        }
+    }
+
+    /// The digest, or else the tag.
+    pub(crate) fn version(&self) -> &str {
+        let version = self.digest.as_deref().or(self.tag.as_deref());
+        version.unwrap_or("latest")
+    }
+}
 
 /// Adds Docker's defaults: `redis` is `docker.io/library/redis:latest`.
 pub(crate) fn parse(image: &str) -> Option<Reference> {
@@ -26,13 +47,11 @@ pub(crate) fn parse(image: &str) -> Option<Reference> {
     if repository.len() > REPOSITORY_LEN_MAX {
         return None;
     }
-    Some(match (text("tag"), text("digest")) {
-        (Some(tag), Some(digest)) => {
-            Reference::with_tag_and_digest(registry, repository, tag, digest)
-        }
-        (None, Some(digest)) => Reference::with_digest(registry, repository, digest),
-        (Some(tag), None) => Reference::with_tag(registry, repository, tag),
-        (None, None) => Reference::with_tag(registry, repository, "latest".to_owned()),
+    Some(Reference {
+        registry,
+        repository,
+        tag: text("tag"),
+        digest: text("digest"),
     })
 }
 
@@ -53,18 +72,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn references_mean_the_same_as_to_the_library() {
-        let hosts = " docker.io/ index.docker.io/ localhost/ A--b.lan:5000/ a:1/ -a.b/ me@a.b/";
-        let (long, hex) = ("a".repeat(250), "0f".repeat(32));
-        let paths = format!(
-            " a a/b a.b a__b/c--d a___b A a/../b a/ a?b {long} a:V1.0_-x a: a:.1 a:{long} \
-             a@sha256:{hex} a:1@sha512:{hex}{hex} a@sha512:{hex} a@md5:{hex}"
+    fn references_get_the_defaults_of_docker() {
+        let digest = format!("sha256:{}", "0f".repeat(32));
+        for (image, expected) in [
+            ("a", "index.docker.io library/a latest"),
+            ("a.b:V1.0_-x", "index.docker.io library/a.b V1.0_-x"),
+            ("docker.io/a__b/c--d", "index.docker.io a__b/c--d latest"),
+            ("index.docker.io/a", "index.docker.io library/a latest"),
+            ("localhost/a", "localhost a latest"),
+            ("A--b.lan:5000/a/b:1", "A--b.lan:5000 a/b 1"),
+            (&format!("a:1/b:2@{digest}"), &format!("a:1 b {digest}")),
+        ] {
+            let found = parse(image).unwrap();
+            let parts = [found.host(), &found.repository, found.version()];
+            assert_eq!(parts.join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn a_reference_cannot_change_the_url() {
+        let long = "a".repeat(256);
+        let hex = "0f".repeat(32);
+        let images = format!(
+            " -a.b/c me@a.b/c a___b A a/../b a/ a?b {long} a: a:.1 a:{long} a@sha512:{hex} a@md5:{hex}"
         );
-        for host in hosts.split(' ') {
-            for path in paths.split(' ') {
-                let image = format!("{host}{path}");
-                assert_eq!(parse(&image), image.parse::<Reference>().ok(), "{image}");
-            }
+        for image in images.split(' ') {
+            assert!(parse(image).is_none(), "{image}");
         }
     }
 }

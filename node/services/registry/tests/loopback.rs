@@ -139,28 +139,17 @@ async fn registry(contents: &Contents) -> String {
 }
 
 /// The same, with a function that returns the authentication challenge for the registry's address.
-async fn registry_that(contents: &Contents, respond: impl Fn(&str) -> String) -> String {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let challenge = ("www-authenticate", respond(&address));
+async fn registry_that(contents: &Contents, respond: fn(&str) -> String) -> String {
+    let challenge = move |headers: HeaderMap| async move {
+        let challenge = respond(headers["host"].to_str().unwrap());
+        (StatusCode::UNAUTHORIZED, [("www-authenticate", challenge)])
+    };
     let router = Router::new()
         .route("/v2/{*path}", axum::routing::get(serve))
-        .route(
-            "/v2/",
-            axum::routing::get(move || async { (StatusCode::UNAUTHORIZED, [challenge], "{}") }),
-        )
+        .route("/v2/", axum::routing::get(challenge))
         .route("/token", axum::routing::get(token))
         .with_state(Arc::clone(contents));
-    tokio::spawn(async move {
-        loop {
-            let (stream, _) = listener.accept().await.unwrap();
-            let service = hyper_util::service::TowerToHyperService::new(router.clone());
-            let connection = hyper::server::conn::http1::Builder::new()
-                .serve_connection(hyper_util::rt::TokioIo::new(stream), service);
-            tokio::spawn(connection);
-        }
-    });
-    address
+    serve_router(router).await
 }
 
 /// Prepares task `id` with `image`, in `dir`.
@@ -288,4 +277,69 @@ async fn credentials_for_a_private_image_can_change() {
     let has_text = refusal.message.contains("config.json: line 1");
     assert!(!refusal.is_permanent && has_text, "{refusal:?}");
     assert!(registry::images(Some(&file)).is_err());
+}
+
+/// Serves `router`, and returns its address.
+async fn serve_router(router: Router) -> String {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        loop {
+            let (stream, _) = listener.accept().await.unwrap();
+            let service = hyper_util::service::TowerToHyperService::new(router.clone());
+            let connection = hyper::server::conn::http1::Builder::new()
+                .serve_connection(hyper_util::rt::TokioIo::new(stream), service);
+            tokio::spawn(connection);
+        }
+    });
+    address
+}
+
+/// Returns the error of a pull from a registry that always sends this response.
+async fn hostile(status: u16, header: (&'static str, String), body: String) -> String {
+    let response = (StatusCode::from_u16(status).unwrap(), [header], body);
+    let host = serve_router(Router::new().fallback(move || async move { response })).await;
+    let images = registry::images(None).unwrap();
+    let pulled = images.manifest(&format!("{host}/a:1")).await;
+    pulled.unwrap_err().to_string()
+}
+
+#[tokio::test]
+async fn a_registry_cannot_send_the_worker_to_its_own_machine() {
+    let requests = Arc::new(Mutex::new(0));
+    let counter = Arc::clone(&requests);
+    let count = move || async move { *counter.lock().unwrap() += 1 };
+    let private = serve_router(Router::new().fallback(count)).await;
+
+    for (url, expected) in [
+        (format!("http://{private}/"), "without TLS"),
+        (format!("https://{private}/"), "loopback"),
+        ("https://localhost:1/".to_owned(), "loopback"),
+        ("https://[::ffff:127.0.0.1]:1/".to_owned(), "loopback"),
+        ("https://169.254.169.254/".to_owned(), "link-local"),
+    ] {
+        let challenge = ("www-authenticate", format!("Bearer realm=\"{url}\""));
+        for (status, header) in [(307, ("location", url)), (401, challenge)] {
+            let error = hostile(status, header, String::new()).await;
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+    assert_eq!(*requests.lock().unwrap(), 0);
+}
+
+#[tokio::test]
+async fn responses_are_bounded_and_stay_out_of_messages() {
+    let body = r#"{"errors":[{"code":"DENIED","message":"marker"}]}"#;
+    for (status, body, expected) in [
+        (200, "marker".repeat(1 << 20), "more than 4096 KiB"),
+        (307, String::new(), "redirects too often"),
+        (400, body.to_owned(), "400 Bad Request"),
+        (500, body.to_owned(), "500 Internal Server Error"),
+    ] {
+        let error = hostile(status, ("location", "/marker".to_owned()), body).await;
+        assert!(
+            error.contains(expected) && !error.contains("marker"),
+            "{error}"
+        );
+    }
 }
