@@ -6,7 +6,7 @@
 use super::grants::{Grants, can_belong_to_stack};
 use super::history::{Caller, Credential, Exchange, History, Request, ensure, items, number, text};
 use super::log::Log;
-use super::values::{KEY_PREFIXES, is_runnable, owner};
+use super::values::{KEY_PREFIXES, STACKS, is_runnable, owner};
 use api_types::Role;
 use api_types::operation::{Class, ExtraPermission};
 use api_types::operations::Id;
@@ -43,6 +43,7 @@ pub(super) fn verdict(caller: &Caller, request: &Request) -> Verdict {
         grants: &caller.grants,
         request,
         is_settled: &|_, _| false,
+        may_be_used: &|_| true,
     }
     .verdict(caller.credential)
 }
@@ -56,10 +57,16 @@ pub(super) fn check(exchange: &Exchange, log: &Log<'_>) -> Result<(), String> {
         let period = exchange.sent.saturating_sub(STATE_AGE_MAX)..exchange.ended;
         history.has_steady_clocks && matches!(log.throughout(kind, name, period), Some(Some(_)))
     };
+    let may_be_used = |name: &str| {
+        let others = history.exchanges.iter();
+        let mut others = others.filter(|other| !std::ptr::eq(*other, exchange));
+        others.any(|other| other.sent <= exchange.ended && mounts(&other.request.body, name))
+    };
     let verdict = Model {
         grants: &caller.grants,
         request,
         is_settled: &is_settled,
+        may_be_used: &may_be_used,
     }
     .verdict(caller.credential);
     let verdict = match request.route.role {
@@ -83,6 +90,18 @@ pub(super) fn check(exchange: &Exchange, log: &Log<'_>) -> Result<(), String> {
         "the caller must be allowed"
     );
     check_scope(exchange)
+}
+
+/// Whether a specification in `body` uses a secret or a volume with this name.
+fn mounts(body: &Value, name: &str) -> bool {
+    match body {
+        Value::Array(items) => items.iter().any(|item| mounts(item, name)),
+        Value::Object(fields) => fields.iter().any(|(field, value)| {
+            let is_reference = ["secret", "registry_secret", "volume"].contains(&field.as_str());
+            is_reference && value == name || mounts(value, name)
+        }),
+        _ => false,
+    }
 }
 
 /// Whether the credential has expired, or was revoked or replaced.
@@ -204,6 +223,8 @@ struct Model<'a> {
     request: &'a Request,
     /// Whether an object exists, and is the same in every state that the manager may have used.
     is_settled: &'a dyn Fn(&str, &str) -> bool,
+    /// Whether a service may use the secret or the volume with this name.
+    may_be_used: &'a dyn Fn(&str) -> bool,
 }
 
 impl Model<'_> {
@@ -327,6 +348,7 @@ impl Model<'_> {
                 let on_host = on_service("host-commands").max(only_if(!is_runnable(service)));
                 on_service("exec").min(on_host).min(Either)
             }
+            ExtraPermission::Consumers => surely_if(!(self.may_be_used)(name)),
             ExtraPermission::SecretValue => self.secret_value(name),
             ExtraPermission::ForcedRemoval if request.param("force") != Some("true") => Allowed,
             ExtraPermission::ForcedRemoval => self.everywhere("forced-removal"),
@@ -383,6 +405,7 @@ impl Model<'_> {
             "create_secret" => self.claim("operate", "secret", change["stack"].as_str(), name),
             "put_service" => self
                 .on("operate", "service", text(&spec["name"]))
+                .min(self.namespace("service", spec["stack"].as_str(), text(&spec["name"])))
                 .min(self.spec(spec)),
             _ => self.reference(
                 "operate",
@@ -432,6 +455,7 @@ impl Model<'_> {
             .iter()
             .map(|mount| text(&mount["volume"]))
         {
+            needs.push(surely_if(!(self.may_be_used)(name)));
             needs.push(self.reference(
                 "operate",
                 "volume",
@@ -472,10 +496,22 @@ impl Model<'_> {
     /// For a new object. A name that does not begin with that of its stack needs its own grant.
     fn claim(&self, wanted: &str, kind: &str, stack: Option<&str>, name: &str) -> Verdict {
         let is_usual = stack.is_none_or(|stack| name.starts_with(&format!("{stack}-")));
-        only_if(
+        let verdict = only_if(
             self.grants.has(wanted, kind, stack, name)
                 && (is_usual || self.grants.has(wanted, kind, None, name)),
-        )
+        );
+        match wanted {
+            "operate" => verdict.min(self.namespace(kind, stack, name)),
+            _ => verdict,
+        }
+    }
+
+    /// A new name that begins with that of another stack is refused while that stack owns anything.
+    fn namespace(&self, kind: &str, stack: Option<&str>, name: &str) -> Verdict {
+        let prefixes = STACKS.into_iter().rev();
+        let prefixes = prefixes.filter(|other| name.starts_with(&format!("{other}-")));
+        let mut longer = prefixes.take_while(|other| Some(*other) != stack);
+        surely_if(longer.all(|other| self.grants.has("operate", kind, Some(other), name)))
     }
 
     fn on(&self, wanted: &str, kind: &str, name: &str) -> Verdict {

@@ -352,6 +352,8 @@ pub struct Handle {
     tls: Option<Tls>,
     /// Whose requests these are, for events; empty for the cluster itself.
     user: Arc<str>,
+    /// See [`Command::grants`].
+    grants: bytes::Bytes,
     /// Reads snapshot files for backups; none in tests without a node.
     snapshots: Option<SnapshotReader>,
     /// None on a node that runs no scheduled backups.
@@ -389,6 +391,7 @@ impl Handle {
             vault: None,
             tls: None,
             user: Arc::from(""),
+            grants: bytes::Bytes::new(),
             snapshots: None,
             storage_checker: Arc::default(),
             clock,
@@ -427,6 +430,20 @@ impl Handle {
         Handle {
             user: Arc::from(user),
             ..self.clone()
+        }
+    }
+
+    /// The state machine refuses the commands of this handle that claim more than `grants` allow.
+    pub fn limited_to(self, grants: &identity::Grants) -> Self {
+        let has_field = self.borrow_status().feature_level >= base::feature_level::V0_3;
+        if !has_field || fleet::claims::Claims::are_unlimited(grants) {
+            return self;
+        }
+
+        let json = serde_json::to_vec(grants).expect("grants are a list of strings");
+        Handle {
+            grants: json.into(),
+            ..self
         }
     }
 
@@ -580,6 +597,7 @@ impl Handle {
         let command = Command {
             op: Some(op),
             user: self.user.to_string(),
+            grants: self.grants.clone(),
             ..Command::default()
         };
         let mut outcome = self.propose(command, timeout).await?;

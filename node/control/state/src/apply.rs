@@ -47,6 +47,8 @@ pub(super) struct CommandContext {
     pub(super) writer: u32,
     /// The user whose request it is; may be empty.
     pub(super) user: String,
+    /// See [`Command::grants`].
+    pub(super) grants: Bytes,
 }
 
 impl CommandContext {
@@ -246,6 +248,7 @@ impl<'a> Batch<'a> {
         context.wall_ms = command.time_ms.saturating_sub(command.ahead_ms);
         context.writer = command.writer;
         context.user.clone_from(&command.user);
+        context.grants = command.grants.clone();
         // Protobuf decoding silently drops unknown fields, which shows as a shorter encoding.
         // Executing the rest could ignore a condition that newer replicas honor.
         if command.writer > WRITER && command.encoded_len() != entry.payload.len() {
@@ -345,8 +348,12 @@ impl<'a> Batch<'a> {
         }
         let mut outcomes = Vec::with_capacity(bundle.commands.len());
         for command in &bundle.commands {
-            let user = command.user.clone();
-            outcomes.push(self.run_in_session(CommandContext { user, ..*context }, command)?);
+            let context = CommandContext {
+                user: command.user.clone(),
+                grants: Bytes::new(),
+                ..*context
+            };
+            outcomes.push(self.run_in_session(context, command)?);
         }
         Ok(Done::Bundle(BundleDone { outcomes }))
     }

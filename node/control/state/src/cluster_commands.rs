@@ -11,6 +11,8 @@ use base::error::Refusal;
 use base::records::{Changed, EntryContext, JsonCommand};
 use base::types::Term;
 use base::view::{Error, View};
+use fleet::claims::Claims;
+use identity::Grants;
 use kv::{Abort, refuse};
 use std::sync::Arc;
 
@@ -55,6 +57,8 @@ impl Batch<'_> {
         if command.changes_data() {
             self.check_writable(context)?;
         }
+        self.check_claims(context, &command)?;
+
         let at = self.entry_context(context);
         let result =
             self.change_cluster(|cluster| cluster.apply_for(&context.user, &command, at))?;
@@ -67,6 +71,29 @@ impl Batch<'_> {
         }
         let json = serde_json::to_vec(&done).expect("outcomes are plain data with text keys");
         Ok(Done::Cluster(ClusterDone { json: json.into() }))
+    }
+
+    fn check_claims(
+        &mut self,
+        context: &CommandContext,
+        command: &ClusterCommand,
+    ) -> Result<(), Abort> {
+        let ClusterCommand::Fleet(command) = command else {
+            return Ok(());
+        };
+        if context.grants.is_empty() {
+            return Ok(());
+        }
+
+        let grants: Grants = serde_json::from_slice(&context.grants)
+            .map_err(|why| context.unreadable(format!("cannot read the grants: {why}")))?;
+        let cluster = self.take_cluster()?;
+        let checked = Claims::new(&cluster.fleet, &grants).check_command(command);
+        self.cluster = Some(cluster);
+        checked.map_err(|overlap| {
+            let message = format!("{}; {}", overlap.missing, overlap.reason);
+            refuse(Refusal::Forbidden, message)
+        })
     }
 
     /// The current entry, as the subjects see it.

@@ -56,6 +56,10 @@ pub struct Command {
     /// How far `time_ms` is ahead of the leader's wall clock, because a clock was set back.
     #[prost(uint64, tag = "8")]
     pub ahead_ms: u64,
+    /// The permissions of a caller who may not operate all stacks, as JSON; otherwise empty. They
+    /// decide about the claims of a command: see [`fleet::claims`].
+    #[prost(bytes = "bytes", tag = "9")]
+    pub grants: Bytes,
     #[prost(
         oneof = "Op",
         tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 30"

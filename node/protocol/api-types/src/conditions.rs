@@ -246,6 +246,14 @@ kinds! {
     ReleaseFailed "release_failed": Warning Services "Degraded",
         ["stack has a failed release", "stacks have failed releases"],
         "apply a corrected file, or roll back; see: seaworthy stack history NAME";
+    /// The stack holds nearly all of its share of a cluster-wide limit, or more.
+    ShareFull "share_full": Warning Services "Degraded",
+        ["stack has used up its share", "stacks have used up their shares"],
+        "seaworthy stack inspect NAME";
+    /// A volume or secret of the service has the prefix of its stack, but belongs to another one.
+    ForeignObject "foreign_object": Warning Services "Degraded",
+        ["service uses an object of another stack", "services use objects of other stacks"],
+        "give it a volume or secret of its own stack, and change a shared password";
     /// The last run of the scheduled job has failed.
     JobFailed "job_failed": Warning Services "Degraded",
         ["scheduled job has failed", "scheduled jobs have failed"], "seaworthy service logs NAME";

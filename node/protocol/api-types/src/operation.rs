@@ -204,6 +204,8 @@ pub enum ExtraPermission {
     SpecsOfRelease,
     /// `exec` for the service of the task, and the permissions for what the task uses.
     Exec,
+    /// The permissions to create each service that uses the secret or the volume.
+    Consumers,
     /// `secret-values` for the secret.
     SecretValue,
     /// `forced-removal`, if the request has `force`.

@@ -114,6 +114,8 @@ pub struct StackInfo {
 pub struct StackResponse {
     #[serde(flatten)]
     pub stack: StackInfo,
+    /// What it holds of each cluster-wide limit.
+    pub usage: Vec<service::share::Usage>,
     #[serde(flatten)]
     pub fresh: ReadHeader,
 }

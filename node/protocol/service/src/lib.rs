@@ -42,6 +42,7 @@ pub mod resilience;
 pub mod routes;
 pub mod schedule;
 pub mod serde_arc;
+pub mod share;
 mod signal;
 pub mod slo;
 pub mod spec;

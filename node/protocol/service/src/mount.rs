@@ -136,6 +136,15 @@ impl Mount {
         }
     }
 
+    /// Whether two mounts can mean the same volume, at any number of replicas.
+    pub fn overlaps(&self, other: &Mount) -> bool {
+        match (self.per_replica, other.per_replica) {
+            (true, true) => self.volume == other.volume,
+            (true, false) => self.can_resolve_to(&other.volume),
+            (false, _) => other.can_resolve_to(&self.volume),
+        }
+    }
+
     /// For a result of [`Mount::of_slot`]: the name in the service's specification.
     pub fn declared_name(&self) -> &str {
         let parts = self.volume.rsplit_once('-').filter(|_| self.per_replica);

@@ -90,7 +90,7 @@ impl Port {
     }
 
     /// Whether it takes this port of a worker.
-    pub(crate) fn takes(self, host: u16, protocol: Protocol) -> bool {
+    pub fn takes(self, host: u16, protocol: Protocol) -> bool {
         self.host == host && (self.protocol == protocol || self.mode == PortMode::Host)
     }
 

@@ -7,7 +7,8 @@
 //!
 //! Reading order: [`command`]; `apply`; `records`, with `sizes`; [`secret`], sealed values;
 //! [`switches`], what operators have switched off; [`pulls`], images for a standby site;
-//! [`acme`], orders for certificates; [`stack`], releases;
+//! [`acme`], orders for certificates; [`stack`], releases; [`claims`], [`consumers`] and
+//! [`shares`], the boundaries between stacks;
 //! [`recent`], what the last commands have touched; [`counts`] and [`explain`], the state of a
 //! service for people.
 //!
@@ -16,13 +17,16 @@
 
 pub mod acme;
 mod apply;
+pub mod claims;
 pub mod command;
+pub mod consumers;
 pub mod counts;
 pub mod explain;
 pub mod pulls;
 pub mod recent;
 mod records;
 pub mod secret;
+pub mod shares;
 mod sizes;
 pub mod stack;
 pub mod switches;
@@ -42,6 +46,7 @@ use scheduler::ClusterView;
 use serde::{Deserialize, Serialize};
 use service::Spec;
 use service::release::{ReleaseService, SeedManifest};
+use service::share::Resource;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -49,8 +54,8 @@ use worker_protocol::assignment::ContainerAddress;
 use worker_protocol::floating_ip::FloatingIp;
 use worker_protocol::report::Exit;
 
-/// Maximum number of services, and of volumes: the leader scans all of them.
-pub const NAMES_MAX: usize = 10_000;
+/// Maximum number of services, and of volumes.
+pub const NAMES_MAX: usize = Resource::Services.limit() as usize;
 /// Number of removed workers that are kept. Beyond this, the oldest without volumes is dropped.
 pub const REMOVED_MAX: usize = 4_096;
 /// Maximum size of a specification as JSON, bytes.
@@ -131,6 +136,10 @@ pub struct WorkerDetails {
     /// restore, a directory that the cluster does not know may be the only copy.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub discarded: BTreeSet<String>,
+    /// Whether an admin has let it in with a disk that the managers do not know: after a restore,
+    /// or after its removal. Only then may it report replicas of unknown volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_adopted_disk: bool,
 }
 
 /// Specifications of each service that are kept for rollbacks.

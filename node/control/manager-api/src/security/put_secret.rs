@@ -61,6 +61,7 @@ impl Handle {
             let (cluster, _) = self
                 .read_cluster(Consistency::Linearizable, Some(self.time_left(end)?))
                 .await?;
+            check_owner(&cluster.fleet, name, stack)?;
             let version = next_version(&cluster.fleet, name, is_new)?;
             let (id, key) = self.data_key(vault, end).await?;
             let command = Command::SecretPut {
@@ -170,6 +171,17 @@ fn majority_has_key(cluster: &ClusterState, status: &Status) -> bool {
 }
 
 /// The version of the new value.
+/// The advice to update an existing secret would hand its new value to another stack.
+fn check_owner(fleet: &Fleet, name: &str, stack: Option<&str>) -> Result<(), Error> {
+    let owner = fleet.secrets.get(name).and_then(|it| it.stack.as_deref());
+    let Some(owner) = owner.filter(|owner| stack.is_some_and(|stack| stack != *owner)) else {
+        return Ok(());
+    };
+
+    let message = format!("secret {name} already exists, and belongs to stack {owner}");
+    Err(Error::new(Code::Conflict, message).hint("choose another name, or remove that secret"))
+}
+
 fn next_version(fleet: &Fleet, name: &str, is_new: bool) -> Result<u64, Error> {
     match (fleet.view.secrets.get(name), is_new) {
         (None, true) => Ok(1),

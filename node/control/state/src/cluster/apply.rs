@@ -11,7 +11,7 @@ impl ClusterState {
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
         let result = match command {
-            ClusterCommand::Fleet(command) => self.fleet.apply(command, &mut self.access, at),
+            ClusterCommand::Fleet(command) => self.apply_to_fleet(command, at),
             ClusterCommand::Topics(command) => self.apply_to_topics(command, at),
             ClusterCommand::Access(command) => self.access.apply(command, at),
             ClusterCommand::Control(command) => self.apply_control(command, at),
@@ -61,6 +61,23 @@ impl ClusterState {
     pub(crate) fn change_access(&mut self, index: u64, change: impl FnOnce(&mut access::Access)) {
         change(&mut self.access);
         self.end_command(index);
+    }
+
+    fn apply_to_fleet(
+        &mut self,
+        command: &fleet::Command,
+        at: EntryContext,
+    ) -> Result<CommandResult, Refused> {
+        let result = self.fleet.apply(command, &mut self.access, at)?;
+        if let fleet::Command::WorkerRegister(registration) = command
+            && let CommandResult::WorkerRegistered { worker, .. } = result
+            && self
+                .backup
+                .adopts_from(registration.worker_state.identity.cluster)
+        {
+            self.fleet.adopt_disk(worker, at);
+        }
+        Ok(result)
     }
 
     fn apply_control(

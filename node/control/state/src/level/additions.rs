@@ -19,6 +19,11 @@ pub const ADDITIONS: &[Addition] = &[
         usage: Usage::Entry(|command| command.next_level),
     },
     Addition {
+        name: "state Command::grants",
+        level: V0_3,
+        usage: Usage::Entry(|command| !command.grants.is_empty()),
+    },
+    Addition {
         name: "service Spec::stopped",
         level: V0_3,
         usage: Usage::Spec(|spec| spec.stopped),

@@ -366,7 +366,8 @@ async fn no_role_includes_permissions_over_machines_and_people() {
 async fn a_plain_route_for_a_host_with_acme_needs_the_permission_to_its_certificate() {
     let world = TestServer::new().await;
     load_sample_fleet(&world).await;
-    let key = set_up(&world, AuthMode::Required, &["operate:service/z"]);
+    let grants = ["operate:service/z", "operate:service/web"];
+    let key = set_up(&world, AuthMode::Required, &grants);
     world.cluster(|cluster| {
         let id = cluster.fleet.service("web").unwrap().id;
         let web = cluster.fleet.view.services.get_mut(&id).unwrap();

@@ -216,7 +216,12 @@ pub(crate) fn caller_grants(call: &ApiRequest) -> Result<Grants, Error> {
 
 /// The handle for the changes of a request: their events say who sent it.
 pub(crate) fn handle_for(call: &ApiRequest) -> Handle {
-    call.api.handle.for_user(&caller::user(call))
+    let handle = call.api.handle.for_user(&caller::user(call));
+    if !call.route.kind.is_some_and(Kind::can_belong_to_stack) {
+        return handle;
+    }
+    // A key that was revoked since the request was checked may claim nothing.
+    handle.limited_to(&caller_grants(call).unwrap_or_default())
 }
 
 /// The error for a caller that lacks a permission.
@@ -426,6 +431,7 @@ fn check_extra_permission(
             objects.check_permission(Permission::Exec, spec)?;
             objects.check_spec(spec)
         }
+        ExtraPermission::Consumers => objects.check_written_object(call),
         ExtraPermission::SecretValue => objects.check_secret_value(&call.required(&SECRET)),
         ExtraPermission::ForcedRemoval if !call.flag(&FORCE) => Ok(()),
         ExtraPermission::ForcedRemoval => {
@@ -488,7 +494,7 @@ fn check_spec(
     spec: &Spec,
 ) -> Result<(), Error> {
     objects.check_spec(spec)?;
-    objects.check_routes(spec)?;
+    objects.check_claims(spec)?;
     check_plain_routes(spec, cluster, objects)?;
 
     let Some(port) = reserved_ports::find(spec, cluster, &call.api) else {

@@ -14,16 +14,21 @@ use api_types::volumes::ImportRequest;
 use base::error::{Code, Error};
 use base::types::ServiceId;
 use fleet::Fleet;
+use fleet::claims::{Claims, Overlap};
+use fleet::consumers::Consumers;
 use identity::permissions::{Kind, Object, Permission, Role};
 use identity::{Grants, Needed, stack_scope};
 use serde::Deserialize;
 use service::{Spec, networks};
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 /// Checks one request.
 pub(super) struct StackAccess<'a> {
     fleet: &'a Fleet,
     caller: &'a Caller<'a>,
+    claims: Claims<'a>,
+    consumers: OnceCell<Consumers<'a>>,
     /// Secrets that earlier changes of the same request would create, with their stacks.
     new_secrets: BTreeMap<String, Option<String>>,
 }
@@ -79,6 +84,8 @@ impl<'a> StackAccess<'a> {
         StackAccess {
             fleet,
             caller,
+            claims: Claims::new(fleet, &caller.grants),
+            consumers: OnceCell::new(),
             new_secrets: BTreeMap::new(),
         }
     }
@@ -162,8 +169,17 @@ impl<'a> StackAccess<'a> {
         self.new_secrets.insert(name, stack);
     }
 
-    /// Checks what the tasks of a service get from their worker and from the cluster.
+    /// Checks what the tasks of a service get, and the services to whose volumes they can write.
     pub(super) fn check_spec(&self, spec: &Spec) -> Result<(), Error> {
+        self.check_resources(spec)?;
+        if spec.volumes.iter().all(|mount| mount.read_only) || self.is_unlimited() {
+            return Ok(());
+        }
+        self.check_consumers(&self.consumers().of_service(spec))
+    }
+
+    /// Checks what the tasks of a service get from their worker and from the cluster.
+    fn check_resources(&self, spec: &Spec) -> Result<(), Error> {
         if spec.image.is_none() && spec.builtin.is_none() {
             self.check_permission(Permission::HostCommands, spec)?;
         }
@@ -208,38 +224,27 @@ impl<'a> StackAccess<'a> {
             .try_for_each(|name| self.check_secret_value(name))
     }
 
-    /// Routes for overlapping hosts take requests from each other. So a host that is new to its
-    /// stack needs the permission to change the services of other stacks that have such a route.
-    pub(super) fn check_routes(&self, spec: &Spec) -> Result<(), Error> {
-        let services = self
-            .fleet
-            .view
-            .services
-            .values()
-            .filter(|service| !service.removing);
-        let specs = services.map(|service| &service.current.spec);
-        for route in &spec.routes {
-            let own = specs.clone().filter(|own| own.stack == spec.stack);
-            let own = own.flat_map(|own| &own.routes);
-            if own.clone().any(|had| had.has_same_requests(route)) {
-                continue;
-            }
-            let has_host = own.clone().any(|had| had.host == route.host);
-            for other in specs.clone().filter(|other| other.stack != spec.stack) {
-                let mut theirs = other
-                    .routes
-                    .iter()
-                    .filter(|theirs| !has_host || theirs.host == route.host);
-                if let Some(theirs) =
-                    theirs.find(|theirs| theirs.owns_host_of(route) || route.owns_host_of(theirs))
-                {
-                    let hint = format!("service {} has a route for {}", other.name, theirs.host);
-                    self.check_name(Role::Operate, Kind::Service, &other.name)
-                        .map_err(|error| error.hint(hint))?;
-                }
-            }
+    /// Checks the names, ports and hosts that a new specification takes.
+    pub(super) fn check_claims(&self, spec: &Spec) -> Result<(), Error> {
+        let checked = self.claims.check_spec(spec);
+        checked.map_err(overlap_error)
+    }
+
+    /// Checks the consumers of the secret or volume to which the request writes.
+    pub(super) fn check_written_object(&self, call: &ApiRequest) -> Result<(), Error> {
+        if self.is_unlimited() {
+            return Ok(());
         }
-        Ok(())
+
+        let consumers = match call.route.id {
+            Id::CreateSecret => {
+                let NewObject { name, .. } = secrets::body(call)?;
+                self.consumers().of_secret(&name)
+            }
+            Id::UpdateSecret => self.consumers().of_secret(&call.required(&SECRET)),
+            _ => self.consumers().of_volume(&call.required(&VOLUME)),
+        };
+        self.check_consumers(&consumers)
     }
 
     /// Checks a permission that is limited by the name of a service.
@@ -277,6 +282,29 @@ impl<'a> StackAccess<'a> {
         self.check_name(Role::Operate, Kind::Volume, name).is_ok()
     }
 
+    /// A write decides what its consumers do, so it needs the permissions to create them.
+    fn check_consumers(&self, consumers: &[&Spec]) -> Result<(), Error> {
+        for spec in consumers {
+            let name = &spec.name;
+            let checked =
+                self.check_role(Role::Operate, Kind::Service, spec.stack.as_deref(), name);
+            checked.and_then(|()| self.check_resources(spec)).map_err(|error| {
+                error.hint(format!(
+                    "this could change what service {name} reads, so it needs the permissions to create that service"
+                ))
+            })?;
+        }
+        Ok(())
+    }
+
+    fn consumers(&self) -> &Consumers<'a> {
+        self.consumers.get_or_init(|| Consumers::new(self.fleet))
+    }
+
+    fn is_unlimited(&self) -> bool {
+        self.caller.grants.check_includes(&Grants::all()).is_ok()
+    }
+
     /// A seed creates its volume in the stack of its services.
     fn check_import(&self, call: &ApiRequest) -> Result<(), Error> {
         let name = call.required(&VOLUME);
@@ -285,7 +313,12 @@ impl<'a> StackAccess<'a> {
                 let stack = seed.services.first().and_then(|spec| spec.stack.clone());
                 self.check_creation(Kind::Volume, &name, &stack)
             }
-            None => self.check_name(Role::Operate, Kind::Volume, &name),
+            None => {
+                self.check_name(Role::Operate, Kind::Volume, &name)?;
+                let stack = self.fleet.stack_of_volume(&name);
+                let claimed = self.claims.check_name(Kind::Volume, stack, &name);
+                claimed.map_err(overlap_error)
+            }
         }
     }
 
@@ -358,6 +391,10 @@ impl<'a> StackAccess<'a> {
             }
             error
         })?;
+        let claimed = self
+            .claims
+            .check_name(kind, new.stack.as_deref(), &new.name);
+        claimed.map_err(overlap_error)?;
         // Such a secret would get in the way of that stack's next `apply`.
         if let Some(stack) = service::stack_of_upload(&new.name) {
             self.check_role(role, kind, Some(stack), &new.name)?;
@@ -436,4 +473,8 @@ impl<'a> StackAccess<'a> {
             _ => self.fleet.service(name)?.current.spec.stack.as_deref(),
         }
     }
+}
+
+fn overlap_error(overlap: Overlap) -> Error {
+    super::forbidden(&overlap.missing).hint(overlap.reason)
 }

@@ -39,7 +39,7 @@ async fn check_isolation(owner: &str, other: &str) {
         ("volumes", json!({})),
         (
             "services",
-            json!({ "image": "a", "routes": routes("www.shop.test", "/") }),
+            json!({ "image": "a", "routes": routes("www.shop.example.com", "/") }),
         ),
     ] {
         (body["name"], body["stack"]) = (json!("shop-test-x-1"), json!(owner));
@@ -102,8 +102,8 @@ async fn check_isolation(owner: &str, other: &str) {
                     json!([{ "volume": "shop-test-x", "target": "/d", "per_replica": true }]),
                 ),
                 ("secrets", json!([{ "secret": "shop-test-x-1" }])),
-                ("routes", routes("www.shop.test", "/login")),
-                ("routes", routes("*.shop.test", "/")),
+                ("routes", routes("www.shop.example.com", "/login")),
+                ("routes", routes("*.shop.example.com", "/")),
             ] {
                 let mut spec = json!({ "name": "shop-test-new", "stack": stack, "image": "a" });
                 spec[field] = value;

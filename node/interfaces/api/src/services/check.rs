@@ -9,7 +9,7 @@ use crate::services::{check_command, plan, restart_command};
 use api_types::changes::{Change, ChangesRequest};
 use api_types::header::ReadHeader;
 use base::error::{Code, Error, Refusal};
-use base::records::{Refused, refuse};
+use base::records::{EntryContext, Refused, refuse};
 use fleet::{Command, PutCondition};
 use manager::dry_run::{apply_to_copy, refusal_error};
 use state::ClusterState;
@@ -30,7 +30,12 @@ pub(crate) async fn check(call: ApiRequest, body: ChangesRequest) -> Result<Read
                     .map_err(refusal_error)?;
                 manager_api::check_secret(&name, bytes)?;
                 new_secrets += 1;
-                let room = copy.fleet.check_room_for_secrets(new_secrets);
+                let at = EntryContext {
+                    feature_level: call.api.handle.status().feature_level,
+                    ..EntryContext::default()
+                };
+                let stack = stack.as_deref();
+                let room = copy.fleet.check_room_for_secrets(stack, new_secrets, at);
                 room.map_err(refusal_error)?;
                 if copy.fleet.secrets.contains_key(&name) {
                     let message = format!("secret {name} already exists");

@@ -25,7 +25,9 @@ use fleet::{Command, Fleet};
 use manager::dry_run::refusal_error;
 use service::check::TIME_MS_MAX;
 use service::release::TIMEOUT_MS;
+use service::share::Resource;
 use state::ClusterState;
+use std::collections::BTreeMap;
 
 /// A release in progress changes services all the time, so a plan can be outdated on arrival.
 const ATTEMPTS_MAX: u32 = 5;
@@ -95,7 +97,12 @@ pub(crate) async fn show(call: ApiRequest) -> Result<StackResponse, Error> {
     let (cluster, fresh) = call.cluster().await?;
     let name = call.required(&STACK);
     let stack = stack_info(&name, find(&cluster.fleet, &name)?);
-    Ok(StackResponse { stack, fresh })
+    let usage = Resource::ALL.map(|resource| cluster.fleet.holdings(resource).usage(Some(&name)));
+    Ok(StackResponse {
+        stack,
+        usage: usage.into(),
+        fresh,
+    })
 }
 
 pub(crate) async fn show_release(call: ApiRequest) -> Result<ReleaseResponse, Error> {
@@ -119,8 +126,52 @@ pub(crate) async fn show_release(call: ApiRequest) -> Result<ReleaseResponse, Er
     })
 }
 
-/// One for each stack whose newest release has failed.
 pub(crate) fn conditions(fleet: &Fleet) -> impl Iterator<Item = HealthCondition> {
+    failed_releases(fleet)
+        .chain(full_shares(fleet))
+        .chain(disguised_objects(fleet))
+}
+
+/// One for each stack that holds nine tenths of its share of a limit. Transfers end by themselves,
+/// and the history makes room for new releases.
+fn full_shares(fleet: &Fleet) -> Vec<HealthCondition> {
+    let mut full = BTreeMap::<&str, Vec<String>>::new();
+    for resource in Resource::ALL {
+        if matches!(resource, Resource::Transfers | Resource::ReleaseHistory) {
+            continue;
+        }
+        for (stack, usage) in fleet.holdings(resource).stacks() {
+            if usage.used > 0 && usage.used >= usage.share / 10 * 9 {
+                let used = resource.describe(usage.used);
+                let share = resource.format(usage.share);
+                let phrase = format!("{used}, of a share of {share}: {}", resource.remedy());
+                full.entry(stack).or_default().push(phrase);
+            }
+        }
+    }
+
+    let conditions = full.into_iter().map(|(stack, phrases)| {
+        let message = format!("stack {stack} has {}", phrases.join("; "));
+        ConditionKind::ShareFull.of(stack, message)
+    });
+    conditions.collect()
+}
+
+/// Version 0.2 has accepted these services.
+fn disguised_objects(fleet: &Fleet) -> impl Iterator<Item = HealthCondition> {
+    let services = fleet.view.services.values();
+    services.filter(|it| !it.removing).filter_map(|service| {
+        let spec = &service.current.spec;
+        let (kind, object, owner) = fleet.disguised_objects(spec).pop()?;
+        let name = &spec.name;
+        let message =
+            format!("service {name} uses {kind} {object}, which belongs to stack {owner}");
+        Some(ConditionKind::ForeignObject.of(name, message))
+    })
+}
+
+/// One for each stack whose newest release has failed.
+fn failed_releases(fleet: &Fleet) -> impl Iterator<Item = HealthCondition> {
     fleet.stacks.iter().filter_map(|(name, stack)| {
         let newest = stack.newest().filter(|info| info.failure.is_some())?;
         let number = newest.number;
@@ -213,10 +264,6 @@ fn check_dry_run(
         let checked = fleet.check_new_secret(&secret.name, Some(&submission.stack));
         checked.map_err(refusal_error)?;
     }
-    if !new_secrets.is_empty() {
-        let room = fleet.check_room_for_secrets(new_secrets.len());
-        room.map_err(refusal_error)?;
-    }
 
     let names = Vec::from_iter(new_secrets.iter().map(|secret| secret.name.clone()));
     let at = EntryContext {
@@ -225,6 +272,10 @@ fn check_dry_run(
         feature_level: feature_level::MAX,
         ..EntryContext::default()
     };
+    if !names.is_empty() {
+        let room = fleet.check_room_for_secrets(Some(&submission.stack), names.len(), at);
+        room.map_err(refusal_error)?;
+    }
     let checked = fleet.check_release(submission, &names, at);
     checked.map_err(refusal_error)
 }

@@ -256,7 +256,24 @@ async fn inspect(stack: &str, remote: &Remote) -> Result<CommandOutput, Error> {
         text += &format!("{kind}:\n");
         text.extend(names.iter().map(|name| format!("  {name}\n")));
     }
-    Ok(CommandOutput::new(json!(owned), text))
+
+    let usage = match remote.call(of_stack::<ShowStack>(stack)).await {
+        Err(error) if Exit::of(&error) == Exit::NotFound => Vec::new(), // It has no releases.
+        response => response?.0.usage,
+    };
+    if !usage.is_empty() {
+        let rows = usage.iter().map(|usage| {
+            let resource = usage.resource;
+            let amounts = [usage.used, usage.share, usage.limit].map(|it| resource.format(it));
+            [vec![resource.label().to_owned()], amounts.into()].concat()
+        });
+        text += "\n";
+        text += &table::table(&["resource", "used", "share", "cluster limit"], rows);
+    }
+
+    let mut json = json!(owned);
+    json["usage"] = json!(usage);
+    Ok(CommandOutput::new(json, text))
 }
 
 async fn tasks(

@@ -250,7 +250,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
         -> Json<WriteHeader>, Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
     /// Recovers a volume from its last replica, after the others were removed or wiped.
     PromoteVolume: POST "/v1/volumes/{name}/promote" (Json<PromoteVolumeRequest>)
-        -> Json<WriteHeader>, Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
+        -> Json<WriteHeader>, Write, Operate(Volume) + Consumers, [VOLUME], [NotFound, Conflict];
     /// Starts a crash-consistent export of a volume as a tar archive.
     StartExport: POST "/v1/volumes/{name}/exports" -> Json<ArchiveStarted>,
         Read, Operate(Volume), [VOLUME, WITH_EXPORT, MAX_PAUSE_MS, DUMP],
@@ -263,10 +263,10 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
         Read, Operate(Volume), [VOLUME], [NotFound];
     /// Starts importing a tar archive, which replaces the files of a volume or creates the volume.
     StartImport: POST "/v1/volumes/{name}/imports" (Json<ImportRequest>) -> Json<ArchiveStarted>,
-        Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
+        Write, Operate(Volume) + Consumers, [VOLUME], [NotFound, Conflict];
     /// Uploads the next chunk of an import, at most 1 MiB. The request is safe to retry.
     WriteImport: PUT "/v1/volumes/{name}/imports/{id}" (Raw) -> Json<ArchiveWritten>,
-        Read, Operate(Volume), [VOLUME, ARCHIVE, FROM_OFFSET, LAST_PART],
+        Read, Operate(Volume) + Consumers, [VOLUME, ARCHIVE, FROM_OFFSET, LAST_PART],
         [TooLarge, NotFound, Conflict, Unreachable];
     /// Cancels a move or an import. The volume is left unchanged.
     CancelTransfer: POST "/v1/volumes/{name}/transfers/{id}/cancel" -> Json<WriteHeader>,
@@ -276,7 +276,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
         Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
     /// Creates a secret. Its value is encrypted and never returned.
     CreateSecret: POST "/v1/secrets" (Json<SecretRequest>) -> Created<SecretWritten>,
-        Write, Operate(Secret), [], [Conflict];
+        Write, Operate(Secret) + Consumers, [], [Conflict];
     /// Lists secrets by name, without their values.
     ListSecrets: GET "/v1/secrets" -> Json<SecretsAnswer>,
         Read, Read(Secret), [LIMIT, CONTINUE, NAME_PREFIX], [];
@@ -285,7 +285,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
         Read, Read(Secret), [SECRET], [NotFound];
     /// Sets a new value for a secret. Only tasks assigned afterwards receive it.
     UpdateSecret: PUT "/v1/secrets/{name}" (Json<SecretValue>) -> Json<SecretWritten>,
-        Write, Operate(Secret), [SECRET], [NotFound, Conflict];
+        Write, Operate(Secret) + Consumers, [SECRET], [NotFound, Conflict];
     /// Checks whether a secret has the given value.
     CompareSecret: POST "/v1/secrets/{name}/compare" (Json<SecretValue>) -> Json<SecretCompared>,
         Read, Operate(Secret) + SecretValue, [SECRET], [NotFound];

@@ -15,13 +15,10 @@ use scheduler::model::Volume;
 use service::release::{
     RELEASES_KEPT, ReleaseInfo, ReleaseOrigin, ReleaseService, ReleaseStatus, StackAction,
 };
+use service::share::Resource;
 use service::{Spec, UPLOADED_SECRET_INFIX};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The size of all kept releases as JSON, bytes. Each manager has them in memory.
-const RELEASES_BYTES_MAX: u64 = 32 << 20;
-/// With more secrets than this in the cluster, old releases give theirs up.
-const SECRETS_WITH_HISTORY_MAX: usize = super::secrets::SECRETS_MAX * 3 / 4;
 /// An upload that no release uses is kept for this time, milliseconds. Its `apply` may be running.
 const UNUSED_UPLOAD_MS: u64 = 3_600_000;
 /// See [`Volume::last_images`].
@@ -250,19 +247,20 @@ impl Fleet {
     }
 
     /// Refuses a release for which its stack cannot make room by dropping older ones.
-    pub(super) fn check_history_size(&self, submission: &Submission) -> Result<(), Refused> {
-        let own = self.stacks.get(&submission.stack);
-        let freed: u64 = own.iter().flat_map(|stack| stack.sizes.values()).sum();
+    pub(super) fn check_history_size(
+        &self,
+        submission: &Submission,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
+        let stack = Some(submission.stack.as_str());
+        let used = self.holdings(Resource::ReleaseHistory).usage(stack).used;
         let needed = 2 * write(&submission.services).len() as u64;
-        if needed <= freed || self.history_bytes() - freed + needed <= RELEASES_BYTES_MAX {
-            return Ok(());
-        }
-
-        let message = format!(
-            "the releases of all stacks would take more than {} MiB: remove stacks that are no longer used",
-            RELEASES_BYTES_MAX >> 20
-        );
-        refuse(Refusal::Conflict, message)
+        self.check_share(
+            Resource::ReleaseHistory,
+            stack,
+            needed.saturating_sub(used),
+            at,
+        )
     }
 
     /// Drops the oldest releases, and the uploaded secrets that only they have used. The newest one
@@ -274,9 +272,12 @@ impl Fleet {
             let Some(record) = self.stacks.get(stack) else {
                 return;
             };
+            // The next release needs room for its files.
+            let history = self.holdings(Resource::ReleaseHistory).usage(Some(stack));
+            let secrets = self.holdings(Resource::Secrets).usage(Some(stack));
             let is_too_much = record.history.len() > RELEASES_KEPT
-                || self.history_bytes() > RELEASES_BYTES_MAX
-                || self.secrets.len() > SECRETS_WITH_HISTORY_MAX && self.has_uploads(stack);
+                || history.used > history.share
+                || secrets.used > secrets.share / 2 && self.has_uploads(stack);
             let earlier = &record.history[..record.history.len().saturating_sub(1)];
             let mut numbers = earlier.iter().map(|info| info.number);
             let oldest = numbers.find(|number| Some(*number) != record.current);
@@ -340,11 +341,6 @@ impl Fleet {
 
         self.releases.remove(&(stack.to_owned(), number));
         self.mark_dirty(Key::Release(stack.to_owned(), number));
-    }
-
-    fn history_bytes(&self) -> u64 {
-        let sizes = self.stacks.values().flat_map(|stack| stack.sizes.values());
-        sizes.sum()
     }
 
     fn has_uploads(&self, stack: &str) -> bool {

@@ -3,6 +3,7 @@
 //! Otherwise the next `apply` would start with an empty volume, and the data would stay hidden on
 //! the disks. A recovered volume is an ordinary one: it can be mounted, exported and removed.
 
+use crate::records::Key;
 use crate::{Fleet, NAMES_MAX};
 use base::feature_level;
 use base::records::EntryContext;
@@ -17,6 +18,17 @@ use service::spec::check_size_limit;
 const RECOVERED_MAX: usize = 256;
 
 impl Fleet {
+    /// Trusts `worker` to report replicas that the managers do not know. Other workers could use
+    /// such a report to create a volume, or to take one over.
+    pub fn adopt_disk(&mut self, worker: WorkerId, at: EntryContext) {
+        if at.feature_level >= feature_level::V0_3
+            && let Some(details) = self.worker_details.get_mut(&worker)
+        {
+            details.has_adopted_disk = true;
+            self.mark_dirty(Key::Worker(worker));
+        }
+    }
+
     /// Returns whether the unknown group of `replica` now has a volume.
     pub(super) fn recover_volume(
         &mut self,
@@ -24,6 +36,12 @@ impl Fleet {
         replica: &ReplicaReport,
         at: EntryContext,
     ) -> bool {
+        let details = self.worker_details.get(&worker);
+        let is_trusted = details.is_some_and(|details| details.has_adopted_disk);
+        if !is_trusted && at.feature_level >= feature_level::V0_3 {
+            return false;
+        }
+
         let (former, size_bytes) = (&replica.volume, replica.size_bytes);
         let sets = self.view.replica_sets.values();
         // A replica that is still being opened reports its members and its size later.

@@ -97,7 +97,11 @@ impl Fleet {
         }
         self.emit_registration(id, &who, old_epoch, was_ready, at);
         if !matches!(who, Registrant::Known(_)) && at.feature_level >= base::feature_level::V0_2 {
-            self.reclaim_volumes(id, worker_state.identity.incarnation, at);
+            let disk = worker_state.identity.incarnation;
+            self.reclaim_volumes(id, disk, at);
+            if self.view.removed.values().any(|it| it.incarnation == disk) {
+                self.adopt_disk(id, at);
+            }
         }
         for (&task, seen) in &worker_state.tasks {
             self.apply_report(id, task, seen, at);

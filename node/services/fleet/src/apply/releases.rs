@@ -80,7 +80,7 @@ impl Fleet {
         new_secrets: &[String],
         at: EntryContext,
     ) -> Result<(), Refused> {
-        self.check_history_size(submission)?;
+        self.check_history_size(submission, at)?;
 
         let mut copy = self.clone();
         let mut removals = submission.removals.clone();

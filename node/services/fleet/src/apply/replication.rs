@@ -106,7 +106,7 @@ impl Fleet {
             });
             return Ok(CommandResult::Nothing);
         };
-        self.check_room(1)?;
+        self.check_room(&volume, 1, at)?;
         self.check_can_attach(&volume, to)?;
         let transfer = Transfer {
             size_bytes,

@@ -31,7 +31,7 @@ impl Fleet {
         let spec = service.current.spec.for_run(id, options);
         super::services::check_fields(&spec)?;
         self.check_new_name(&spec.name)?;
-        self.check_service_size(&spec)?;
+        self.check_service_size(&spec, at)?;
 
         self.trim_ended_runs(spec.stack.as_deref(), at);
         self.insert_service(&spec, at);

@@ -5,13 +5,14 @@ use crate::Fleet;
 use crate::secret::Version;
 use access::{Keyring, SEALED_LEN_MAX};
 use base::error::Refusal;
+use base::feature_level;
 use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::TaskId;
 use service::check;
+use service::share::Resource;
 use std::collections::BTreeSet;
 
-/// Maximum number of secrets in a cluster.
-pub(super) const SECRETS_MAX: usize = 1_000;
+const SECRETS_MAX: usize = Resource::Secrets.limit() as usize;
 
 impl Fleet {
     pub(super) fn put_secret(
@@ -38,6 +39,14 @@ impl Fleet {
             };
             return refuse(Refusal::Conflict, message);
         }
+        // A standby must accept what the primary has.
+        let is_immutable = at.feature_level >= feature_level::V0_3 && !self.view.is_suspended;
+        if version > 1 && is_immutable && service::stack_of_upload(name).is_some() {
+            let message = format!(
+                "secret {name} is a file of a release, and cannot be changed: edit the file, and apply it"
+            );
+            return refuse(Refusal::Invalid, message);
+        }
         if data.key != keyring.id || data.key == 0 {
             let message = format!(
                 "secret {name} was encrypted with a key that is not the cluster's data key"
@@ -48,7 +57,7 @@ impl Fleet {
             return refuse(Refusal::Invalid, format!("secret {name} is too long"));
         }
         if known.is_none() {
-            self.check_room_for_secrets(1)?;
+            self.check_room_for_secrets(stack, 1, at)?;
             self.check_new_secret(name, stack)?;
         }
         let secret = self.secrets.or_default(name.to_owned());
@@ -74,8 +83,14 @@ impl Fleet {
         Ok(CommandResult::Secret { version })
     }
 
-    /// Refuses `count` more secrets if they would exceed the cluster's limit.
-    pub fn check_room_for_secrets(&self, count: usize) -> Result<(), Refused> {
+    /// Refuses `count` more secrets of `stack` if they would exceed a limit.
+    pub fn check_room_for_secrets(
+        &self,
+        stack: Option<&str>,
+        count: usize,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
+        self.check_share(Resource::Secrets, stack, count as u64, at)?;
         if self.secrets.len() + count > SECRETS_MAX {
             let message =
                 format!("the cluster has {SECRETS_MAX} secrets, the maximum: remove some first");

@@ -6,26 +6,28 @@
 use crate::Fleet;
 use base::error::Refusal;
 use base::json_text::{ITEM_BYTES, count_items};
-use base::records::{Refused, refuse};
+use base::records::{EntryContext, Refused, refuse};
 use base::types::ServiceId;
 use scheduler::model::Service;
 use service::check::REPLICAS_MAX;
+use service::share::Resource;
 use service::spec::{Mode, Spec};
 
-/// The limit, bytes: about 100,000 tasks. Ended tasks can take four times as much again.
-const SERVICES_BYTES_MAX: u64 = 160 << 20;
+const SERVICES_BYTES_MAX: u64 = Resource::ServiceMemory.limit();
 /// Memory of a task without its mounts and secrets, bytes.
 const TASK_BYTES: usize = 1_536;
 /// Memory of a mount or a secret's name besides its text, bytes.
 const MOUNT_BYTES: usize = 96;
 
 impl Fleet {
-    /// Refuses a new or changed service that would exceed the limit, unless it does not grow.
-    pub(super) fn check_service_size(&self, spec: &Spec) -> Result<(), Refused> {
+    /// Refuses a new or changed service that would exceed a limit, unless it does not grow.
+    pub(super) fn check_service_size(&self, spec: &Spec, at: EntryContext) -> Result<(), Refused> {
         // A standby must accept what the primary has.
         if self.view.is_suspended {
             return Ok(());
         }
+        self.check_service_shares(spec, at)?;
+
         let own = self.service(&spec.name);
         let before = own.map_or(0, |service| self.bytes_of(service));
         let size = own.and_then(|service| self.service_details.get(&service.id));
@@ -38,6 +40,16 @@ impl Fleet {
         if after <= before {
             return Ok(());
         }
+
+        // Each update adds a kept specification. A stack over its share must be able to make one.
+        let tasks_before = own.map_or(0, |service| self.tasks_of(&service.current.spec));
+        let is_smaller = self.tasks_of(spec) <= tasks_before
+            && own.is_some_and(|service| spec_bytes(spec) <= spec_bytes(&service.current.spec));
+        if !is_smaller {
+            let stack = spec.stack.as_deref();
+            self.check_share(Resource::ServiceMemory, stack, after - before, at)?;
+        }
+
         let all = self
             .view
             .services
@@ -75,13 +87,13 @@ impl Fleet {
         }
     }
 
-    fn bytes_of(&self, service: &Service) -> u64 {
+    pub(crate) fn bytes_of(&self, service: &Service) -> u64 {
         let details = self.service_details.get(&service.id);
         let size = details.map(|details| details.size).unwrap_or_default();
         size.specs_bytes + self.tasks_of(&service.current.spec) * size.task_bytes
     }
 
-    fn tasks_of(&self, spec: &Spec) -> u64 {
+    pub(crate) fn tasks_of(&self, spec: &Spec) -> u64 {
         match spec.mode {
             Mode::Global => self.view.workers.len() as u64,
             Mode::Replicated => spec.replicas.min(REPLICAS_MAX).into(),

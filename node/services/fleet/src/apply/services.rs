@@ -24,7 +24,7 @@ impl Fleet {
         self.check_ownership(spec, at)?;
         self.check_volume_sizes(spec)?;
         self.check_replicated_volumes(spec)?;
-        self.check_service_size(spec)?;
+        self.check_service_size(spec, at)?;
 
         let id = self.insert_service(spec, at);
         let message = format!("service {} created", spec.name);
@@ -108,7 +108,7 @@ impl Fleet {
             }
             self.check_volume_sizes(&spec)?;
             self.check_replicated_volumes(&spec)?;
-            self.check_service_size(&spec)?;
+            self.check_service_size(&spec, at)?;
             self.set_spec(id, spec, "service.updated", at);
         }
         self.service_done(id)
@@ -204,7 +204,7 @@ impl Fleet {
         let id = service.id;
         if spec.replicas != replicas {
             let before = std::mem::replace(&mut spec.replicas, replicas);
-            self.check_service_size(&spec)?;
+            self.check_service_size(&spec, at)?;
             if at.feature_level >= base::feature_level::V0_2
                 && let Some(details) = self.service_details.get_mut(&id)
             {

@@ -83,6 +83,10 @@ impl Fleet {
             );
             return refuse(Refusal::Conflict, message);
         }
+        if at.feature_level >= feature_level::V0_3 {
+            self.check_borrowed(spec, old.map(|old| &**old))?;
+        }
+
         let is_new = |mount: &&Mount| old.is_none_or(|old| !old.volumes.contains(mount));
         for mount in spec.volumes.iter().filter(is_new) {
             for other in self.live_specs().filter(|other| other.stack != spec.stack) {
@@ -98,14 +102,58 @@ impl Fleet {
         Ok(())
     }
 
+    /// The volumes and secrets of `spec` that look like those of its stack, but belong to another
+    /// one. Each has its kind, its name and its owner.
+    pub fn disguised_objects<'a>(&'a self, spec: &'a Spec) -> Vec<(Kind, &'a str, &'a str)> {
+        let Some(stack) = &spec.stack else {
+            return Vec::new();
+        };
+
+        let mut objects = Vec::new();
+        for mount in &spec.volumes {
+            let slots = format!("{}-0", mount.volume)..format!("{}-:", mount.volume);
+            let slots = self.view.volumes.range(slots).map(|(_, volume)| volume);
+            for volume in slots.chain(self.view.volumes.get(&mount.volume)) {
+                if mount.can_resolve_to(&volume.name) {
+                    objects.push((Kind::Volume, &volume.name, &volume.stack));
+                }
+            }
+        }
+        let certificates = spec.routes.iter().flat_map(|route| &route.certificate);
+        for name in spec.secret_names().chain(certificates) {
+            let secret = self.secrets.get(name);
+            objects.extend(secret.map(|secret| (Kind::Secret, name, &secret.stack)));
+        }
+
+        let prefix = format!("{stack}-");
+        let disguised = objects.into_iter().filter_map(|(kind, name, owner)| {
+            let owner = owner.as_ref().filter(|owner| *owner != stack)?;
+            let object = (kind, name.as_str(), owner.as_str());
+            name.starts_with(&prefix).then_some(object)
+        });
+        disguised.collect()
+    }
+
+    /// Even an admin would not notice that a name in the file means the object of another stack.
+    fn check_borrowed(&self, spec: &Spec, old: Option<&Spec>) -> Result<(), Refused> {
+        let known = old.map(|old| self.disguised_objects(old));
+        let known = known.unwrap_or_default();
+        let mut objects = self.disguised_objects(spec).into_iter();
+        let Some((kind, name, owner)) = objects.find(|object| !known.contains(object)) else {
+            return Ok(());
+        };
+
+        let message = format!(
+            "service {} would use {kind} {name}, which belongs to stack {owner}: use another name, or remove that {kind}",
+            spec.name
+        );
+        refuse(Refusal::Conflict, message)
+    }
+
     /// Whether two mounts can mean the same missing volume, at any number of replicas.
     fn would_both_create(&self, first: &Mount, second: &Mount) -> bool {
-        let (single, other) = match (first.per_replica, second.per_replica) {
-            (true, true) => return first.volume == second.volume,
-            (true, false) => (second, first),
-            (false, _) => (first, second),
-        };
-        other.can_resolve_to(&single.volume) && !self.view.volumes.contains_key(&single.volume)
+        let mut single = [first, second].into_iter().filter(|it| !it.per_replica);
+        first.overlaps(second) && single.all(|it| !self.view.volumes.contains_key(&it.volume))
     }
 
     /// Migrates from feature level 1, where names stood for ownership: records the stacks of

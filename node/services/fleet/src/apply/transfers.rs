@@ -17,15 +17,14 @@ use scheduler::filter::Requirements;
 use scheduler::model::{Service, Status, Task, Transfer, Volume, Worker};
 use scheduler::replicas::QUORUM;
 use service::release::SEEDED_FILES_MAX;
+use service::share::Resource;
 use service::spec::{Mode, Mount, check_size_limit, volume_slot};
 use service::status::Availability;
 use service::{Desired, check};
 use std::collections::BTreeSet;
 
-/// Maximum number of volumes in transfers.
-const TRANSFERS_MAX: usize = 128;
-/// Maximum number of files in the manifests of all seeded volumes.
-const ALL_SEEDED_FILES_MAX: usize = 1 << 19;
+const TRANSFERS_MAX: usize = Resource::Transfers.limit() as usize;
+const ALL_SEEDED_FILES_MAX: usize = Resource::SeededFiles.limit() as usize;
 const REASON_CHARS_MAX: usize = 1_000;
 
 impl Fleet {
@@ -151,7 +150,7 @@ impl Fleet {
             return self.resize_replicated(name, size_bytes, at);
         }
         let joined = self.joined_volumes(name);
-        self.check_room(joined.len())?;
+        self.check_room(named, joined.len(), at)?;
         let to = self.transfer_target(named, worker, &joined)?;
         let (mut moving, mut staying) = (Vec::new(), Vec::new());
         for other in &joined {
@@ -210,7 +209,7 @@ impl Fleet {
     ) -> Result<CommandResult, Refused> {
         let mut volume = self.idle_or_new_volume(name, at)?;
         volume.check_has_files().or_else(conflict)?;
-        self.check_room(1)?;
+        self.check_room(&volume, 1, at)?;
         let home = volume.worker.and_then(|id| self.view.workers.get(&id));
         if let Some(Worker { name: home, .. }) = home.filter(|home| !self.is_ready(home.id)) {
             return conflict(format!(
@@ -284,13 +283,20 @@ impl Fleet {
         }
 
         let stack = self.stack_of_new_volume(name, seed.stack.as_deref(), at)?;
-        let mut seeded = self.clone();
-        seeded.store_volume(Volume {
+        let volume = Volume {
             stack: volume.stack.clone().or(stack),
             is_replicated: seed.is_replicated,
             size_bytes: seed.size_bytes,
             ..volume
-        });
+        };
+        let files = seed.manifest.len() as u64;
+        self.check_share(Resource::SeededFiles, volume.stack.as_deref(), files, at)?;
+        if !self.view.volumes.contains_key(name) {
+            self.check_volume_share(&volume, at)?;
+        }
+
+        let mut seeded = self.clone();
+        seeded.store_volume(volume);
         seeded.import_volume(name, Some(&seed.worker), false, at)?;
 
         *self = seeded;
@@ -386,14 +392,30 @@ impl Fleet {
                 "the cluster has {NAMES_MAX} volumes, the maximum: remove some first"
             ));
         }
-        Ok(Volume {
+
+        let volume = Volume {
             name: name.to_owned(),
             stack: self.stack_of_new_volume(name, None, at)?,
             ..Volume::default()
-        })
+        };
+        self.check_volume_share(&volume, at)?;
+        Ok(volume)
     }
 
-    pub(super) fn check_room(&self, more: usize) -> Result<(), Refused> {
+    /// Refuses `more` transfers for the stack of `volume`, if they would exceed a limit.
+    pub(super) fn check_room(
+        &self,
+        volume: &Volume,
+        more: usize,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
+        self.check_share(
+            Resource::Transfers,
+            volume.stack.as_deref(),
+            more as u64,
+            at,
+        )?;
+
         let transfers = self
             .view
             .volumes
@@ -414,7 +436,7 @@ impl Fleet {
             .is_some_and(|worker| worker.status == Status::Ready)
     }
 
-    pub(super) fn volume_users(&self, name: &str) -> impl Iterator<Item = (&Service, &Mount)> {
+    pub(crate) fn volume_users(&self, name: &str) -> impl Iterator<Item = (&Service, &Mount)> {
         self.view.services.values().filter_map(move |service| {
             let spec = &service.current.spec;
             Some((service, spec.mount_of(name, spec.replicas)?))

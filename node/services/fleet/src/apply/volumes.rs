@@ -40,6 +40,7 @@ impl Fleet {
             stack: self.stack_of_new_volume(name, stack, at)?,
             ..Default::default()
         };
+        self.check_volume_share(&volume, at)?;
         self.view.volumes.insert(name.to_owned(), volume);
         self.mark_dirty(Key::Volume(name.to_owned()));
         let message = match worker {

@@ -122,7 +122,11 @@ fn of_new_volumes(fleet: &Fleet, old: Option<&Spec>, new: &Spec) -> Vec<String> 
         }
 
         let volume = fleet.view.volumes.get(name);
-        effects.push(if volume.is_some_and(|volume| volume.copy.is_some()) {
+        let owner = volume.and_then(|volume| volume.stack.as_ref());
+        let other = owner.filter(|owner| Some(*owner) != new.stack.as_ref());
+        effects.push(if let Some(other) = other {
+            format!("mounts volume {name} of stack {other}")
+        } else if volume.is_some_and(|volume| volume.copy.is_some()) {
             format!("mounts volume {name}, with its data")
         } else {
             format!("mounts the new volume {name}")

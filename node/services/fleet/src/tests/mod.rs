@@ -4,6 +4,7 @@
 //! records must equal the fleet.
 
 mod assignment_size;
+mod boundaries;
 mod cluster;
 mod plan;
 mod reconnect;

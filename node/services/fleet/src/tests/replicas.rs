@@ -62,6 +62,18 @@ impl TestFleet {
         self.apply_ok(Command::WorkerReports { batch });
     }
 
+    /// Accepts the disks of all workers, as `backup adopt` does after a restore.
+    fn adopt_disks(&mut self) {
+        let at = EntryContext {
+            feature_level: base::feature_level::MAX,
+            ..EntryContext::default()
+        };
+        for name in THREE {
+            let worker = self.worker(name).id;
+            self.cluster.fleet.adopt_disk(worker, at);
+        }
+    }
+
     /// `name` reports a replica of `data` in group 7, which the managers have never heard of.
     fn report_unknown_replica(&mut self, name: &str, is_partial: bool) {
         let worker = self.worker(name).id;
@@ -351,6 +363,10 @@ fn replicas_spread_over_zones_and_over_the_labels_of_their_services() {
 #[test]
 fn a_service_gets_the_replicas_that_are_newer_than_the_managers_state() {
     let mut test = TestFleet::with_workers(&THREE);
+    test.report_unknown_replica("w1", false);
+    assert!(test.cluster.fleet.view.volumes.is_empty());
+
+    test.adopt_disks();
     test.down("w2");
     test.report_unknown_replica("w1", false);
     assert_eq!(test.redundancy(), Redundancy::Unavailable);
@@ -372,6 +388,7 @@ fn a_second_or_partial_copy_gets_another_name_and_can_be_removed() {
         (TestFleet::with_workers(&THREE), true),
     ] {
         let before = test.cluster.fleet.view.volumes.get("data").cloned();
+        test.adopt_disks();
         for name in THREE {
             test.report_unknown_replica(name, is_partial);
         }

@@ -33,18 +33,22 @@ impl TestFleet {
     }
 
     pub(super) fn secret_with_value(&mut self, name: &str, version: u64, value: &[u8]) {
+        self.apply_ok(self.secret_command(name, version, value));
+    }
+
+    pub(super) fn secret_command(&self, name: &str, version: u64, value: &[u8]) -> Command {
         let key = DataKey::from_plaintext(&[2; 32]).unwrap();
         let data = Version {
             key: self.cluster.access.keyring.id,
             bytes: value.len().try_into().unwrap(),
             sealed: key.seal(value, SealContext::Value { name, version }, &mut chance()),
         };
-        self.apply_ok(Command::SecretPut {
+        Command::SecretPut {
             name: name.to_owned(),
             version,
             data,
             stack: None,
-        });
+        }
     }
 }
 
@@ -158,4 +162,14 @@ fn secrets_count_towards_the_size_of_each_task() {
     }
     let spec = large(9);
     test.refused(Command::ServiceCreate { spec }, "about 100,000 tasks");
+}
+
+#[test]
+fn an_uploaded_file_cannot_be_changed() {
+    let mut test = TestFleet::new();
+    test.keyring();
+    test.secret("shop-apply.job.sh.1", 1);
+
+    let update = test.secret_command("shop-apply.job.sh.1", 2, b"y");
+    test.refused(update, "cannot be changed");
 }

@@ -4,13 +4,13 @@ use super::*;
 use identity::{ApiKey, Grants};
 use serde_json::{Value, json};
 
-fn member(stack: &str, name: &str, mut fields: Value) -> Spec {
+pub(super) fn member(stack: &str, name: &str, mut fields: Value) -> Spec {
     fields["name"] = json!(format!("{stack}-{name}"));
     (fields["stack"], fields["image"]) = (json!(stack), json!("a"));
     serde_json::from_value(fields).unwrap()
 }
 
-fn mounting(volume: &str, per_replica: bool) -> Value {
+pub(super) fn mounting(volume: &str, per_replica: bool) -> Value {
     json!({ "volumes": [{ "volume": volume, "target": "/d", "per_replica": per_replica }] })
 }
 

@@ -1,0 +1,82 @@
+"""The deploy key of a stack reaches neither another stack, nor a service that controls its machine."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from harness import registry, shell
+
+
+class User:
+    def __init__(self, machine, *grants):
+        self.command = machine.command
+        if grants:
+            key = machine.json("api-key create ci " + " ".join(f"--grant {grant}" for grant in grants))["key"]
+            self.command = f"SEAWORTHY_ENDPOINTS=http://{machine.address}:8001 SEAWORTHY_API_KEY={key} {self.command}"
+
+    def run(self, arguments, refusal=None):
+        code, output = shell(f"echo value | {self.command} {arguments}", 120)
+        assert (code and refusal in output) if refusal else not code, output
+        return output
+
+    def apply(self, stack, services, refusal=None, **rest):
+        services = {name: {"image": "idle", **keys} for name, keys in services.items()}
+        Path("compose.yaml").write_text(json.dumps({"name": stack, "services": services, **rest}))
+        return self.run("apply" if refusal else "apply --wait", refusal)
+
+
+@pytest.fixture
+def machine(cluster):
+    registry.push("library/idle:latest", registry.Layer(), Cmd=["sleep", "999"], StopSignal="SIGKILL")
+    return cluster["m1"]
+
+
+def test_a_key_cannot_write_what_a_privileged_service_reads(machine):
+    admin, key = User(machine), User(machine, "operate:stack/shop", "exec:stack/shop")
+    Path("job.sh").write_text("true")
+    admin.run("secret create shop-token --stack shop --from-stdin")
+    job = {"privileged": True, "volumes": ["./job.sh:/job.sh:ro", "scripts:/scripts:ro"], "secrets": ["token"]}
+    services = {"job": job, "web": {"volumes": ["scripts:/scripts"]}, "cache": {}}
+    rest = {"volumes": {"scripts": None}, "secrets": {"token": {"external": True, "name": "shop-token"}}}
+    admin.apply("shop", services, **rest)
+
+    admin.run("secret update shop-apply.job.sh.1 --from-stdin", "cannot be changed")
+    key.run("secret update shop-token --from-stdin", "host-commands")
+    key.run("volume import shop-scripts --replace", "host-commands")
+    key.run("exec shop-web touch /scripts/run", "host-commands")
+    services["web"]["command"] = ["sleep", "998"]
+    key.apply("shop", services, "service shop-job reads", **rest)
+
+    services["web"]["volumes"] = ["scripts:/scripts:ro"]
+    services["cache"]["command"] = ["sleep", "998"]
+    key.apply("shop", services, **rest)
+
+
+def test_a_key_cannot_take_the_names_or_ports_of_others(machine):
+    admin, key = User(machine), User(machine, "operate:stack/shop")
+    key.run("secret create shop-billing-password --stack shop --from-stdin")
+    edge = {"ports": [{"target": 80, "published": 8443, "mode": "host"}]}
+    admin.apply("shop-billing", {"edge": edge})
+
+    key.run("secret create shop-billing-token --stack shop --from-stdin", "stack shop-billing")
+    key.apply("shop", {"edge": edge}, "service shop-billing-edge has port 8443")
+    key.apply("shop", {"edge": {"ports": ["443:443"]}}, "an admin must apply this once")
+
+    # The name that the key has taken earlier gets it no password.
+    admin.run("secret create shop-billing-password --stack shop-billing --from-stdin", "belongs to stack shop")
+    secrets = {"password": {"external": True, "name": "shop-billing-password"}}
+    admin.apply("shop-billing", {"db": {"secrets": ["password"]}}, "belongs to stack shop", secrets=secrets)
+
+
+def test_a_stack_gets_half_of_a_limit(machine):
+    admin, key = User(machine), User(machine, "operate:stack/shop")
+    key.apply("shop", {"web": {}})
+    for number in range(500):
+        key.run(f"secret create shop-{number} --stack shop --from-stdin")
+    key.run("secret create shop-more --stack shop --from-stdin", "its share")
+    assert "stack shop has 500 secrets" in machine.try_cli("cluster health")[1]
+    usage = json.loads(key.run("stack inspect shop --output json"))["usage"]
+    assert {"resource": "secrets", "used": 500, "share": 500, "limit": 1000} in usage
+
+    admin.run("secret create blog-password --stack blog --from-stdin")

@@ -1,0 +1,171 @@
+//! The limits of the fleet that all stacks share.
+//!
+//! **A stack may hold as much as stays free.** So one stack gets at most half, two get a third each,
+//! and a newcomer always finds room (the dynamic threshold of Choudhury and Hahne, 1998). What has
+//! no stack belongs to the admin, and may fill the limit.
+//!
+//! Only growth is refused. A stack that is over its share keeps running, and can always shrink.
+
+use crate::Fleet;
+use base::error::Refusal;
+use base::feature_level;
+use base::records::{EntryContext, Refused, refuse};
+use scheduler::model::Volume;
+use service::Spec;
+use service::share::{Resource, Usage};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How much each stack holds of one resource. The key `None` stands for objects without a stack.
+pub struct Holdings<'a> {
+    resource: Resource,
+    amounts: BTreeMap<Option<&'a str>, u64>,
+}
+
+impl<'a> Holdings<'a> {
+    pub fn usage(&self, stack: Option<&str>) -> Usage {
+        let used = self.amounts.get(&stack).copied().unwrap_or(0);
+        let others = self.amounts.values().sum::<u64>() - used;
+        self.resource.usage(used, others, stack.is_some())
+    }
+
+    /// The stacks that hold anything, with their usage.
+    pub fn stacks(&self) -> impl Iterator<Item = (&'a str, Usage)> {
+        let total: u64 = self.amounts.values().sum();
+        self.amounts.iter().filter_map(move |(stack, used)| {
+            Some(((*stack)?, self.resource.usage(*used, total - used, true)))
+        })
+    }
+}
+
+impl Fleet {
+    /// Visits all objects that count for `resource`.
+    pub fn holdings(&self, resource: Resource) -> Holdings<'_> {
+        let mut amounts = BTreeMap::new();
+        let mut add = |stack, amount: u64| *amounts.entry(stack).or_default() += amount;
+        let services = self.view.services.values();
+        let volumes = self.view.volumes.values();
+
+        match resource {
+            Resource::Services => {
+                services.for_each(|service| add(service.current.spec.stack.as_deref(), 1));
+            }
+            Resource::ServiceMemory => {
+                for service in services {
+                    let stack = service.current.spec.stack.as_deref();
+                    add(stack, self.bytes_of(service));
+                }
+            }
+            Resource::Ports => {
+                for spec in services.map(|service| &service.current.spec) {
+                    add(spec.stack.as_deref(), port_count(spec));
+                }
+            }
+            Resource::Volumes => {
+                volumes.for_each(|volume| add(volume.stack.as_deref(), 1));
+                // Tasks create their volumes when they are placed, which cannot be refused.
+                for spec in services.map(|service| &service.current.spec) {
+                    add(spec.stack.as_deref(), self.missing_volumes(spec));
+                }
+            }
+            Resource::Transfers => {
+                let moving = volumes.filter(|volume| volume.transfer.is_some());
+                moving.for_each(|volume| add(volume.stack.as_deref(), 1));
+            }
+            Resource::SeededFiles => {
+                for (name, manifest) in &self.seeds {
+                    let volume = self.view.volumes.get(name);
+                    let stack = volume.and_then(|volume| volume.stack.as_deref());
+                    add(stack, manifest.len() as u64);
+                }
+            }
+            Resource::Secrets => {
+                let secrets = self.secrets.values();
+                secrets.for_each(|secret| add(secret.stack.as_deref(), 1));
+            }
+            Resource::ReleaseHistory => {
+                for (name, stack) in &self.stacks {
+                    add(Some(name.as_str()), stack.sizes.values().sum());
+                }
+            }
+        }
+        Holdings { resource, amounts }
+    }
+
+    /// Refuses `added` more of `resource` if that would exceed the share of `stack`.
+    pub fn check_share(
+        &self,
+        resource: Resource,
+        stack: Option<&str>,
+        added: u64,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
+        // A standby must accept what the primary has.
+        let has_shares = at.feature_level >= feature_level::V0_3 && !self.view.is_suspended;
+        let Some(stack) = stack.filter(|_| has_shares && added > 0) else {
+            return Ok(());
+        };
+
+        let usage = self.holdings(resource).usage(Some(stack));
+        let wanted = usage.used.saturating_add(added);
+        if wanted <= usage.share {
+            return Ok(());
+        }
+
+        let message = format!(
+            "stack {stack} would have {}, and its share of the cluster's limit is {}: {}",
+            resource.describe(wanted),
+            resource.format(usage.share),
+            resource.remedy()
+        );
+        refuse(Refusal::Conflict, message)
+    }
+
+    /// Refuses a new or changed service whose ports or volumes exceed the share of its stack.
+    pub(crate) fn check_service_shares(
+        &self,
+        spec: &Spec,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
+        let stack = spec.stack.as_deref();
+        let old = self.service(&spec.name).map(|old| &*old.current.spec);
+        self.check_share(Resource::Services, stack, old.is_none().into(), at)?;
+
+        let ports = port_count(spec).saturating_sub(old.map_or(0, port_count));
+        self.check_share(Resource::Ports, stack, ports, at)?;
+
+        let before = old.map_or(0, |old| self.missing_volumes(old));
+        let volumes = self.missing_volumes(spec).saturating_sub(before);
+        self.check_share(Resource::Volumes, stack, volumes, at)
+    }
+
+    /// Refuses to store `volume`, which is new, unless a service has already been charged for it.
+    pub(crate) fn check_volume_share(
+        &self,
+        volume: &Volume,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
+        let added = self.volume_users(&volume.name).next().is_none().into();
+        self.check_share(Resource::Volumes, volume.stack.as_deref(), added, at)
+    }
+
+    /// The number of volumes that the tasks of `spec` have yet to create.
+    fn missing_volumes(&self, spec: &Spec) -> u64 {
+        let volumes = &self.view.volumes;
+        let missing = spec.volumes.iter().map(|mount| {
+            if !mount.per_replica {
+                return u64::from(!volumes.contains_key(&mount.volume));
+            }
+            let slots = format!("{}-0", mount.volume)..format!("{}-:", mount.volume);
+            let existing = volumes.range(slots);
+            let existing = existing.filter(|(name, _)| spec.uses_volume(name, spec.replicas));
+            self.tasks_of(spec).saturating_sub(existing.count() as u64)
+        });
+        missing.sum()
+    }
+}
+
+fn port_count(spec: &Spec) -> u64 {
+    let published = spec.ports.iter().map(|port| port.host);
+    let routed = spec.routes.iter().map(service::routes::Route::port);
+    BTreeSet::from_iter(published.chain(routed)).len() as u64
+}
