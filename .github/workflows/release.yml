@@ -55,6 +55,9 @@ jobs:
     timeout-minutes: 15
     permissions:
       contents: write
+      # For the signed provenance.
+      id-token: write
+      attestations: write
     env:
       GH_TOKEN: ${{ github.token }}
       GH_REPO: ${{ github.repository }}
@@ -70,6 +73,9 @@ jobs:
           sort --key=2 package-*/SHA256SUMS | uniq > release/SHA256SUMS
           cd release
           sha256sum --check SHA256SUMS
+      - uses: actions/attest-build-provenance@v3
+        with:
+          subject-path: release/*
       - working-directory: release
         run: |
           url=$GITHUB_SERVER_URL/$GH_REPO/releases/download/$GITHUB_REF_NAME
