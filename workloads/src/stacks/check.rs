@@ -420,6 +420,20 @@ mod tests {
     }
 
     #[test]
+    fn a_repeated_one_off_run_is_found() {
+        let process = |request: &str| {
+            let mut spec = service::Spec::new("shop-web-run-1", &[]);
+            spec.env.insert(RUN_VARIABLE.to_owned(), request.to_owned());
+            let launch = Launch::new(spec.into(), BTreeMap::new());
+            (TaskProcess::default(), launch)
+        };
+
+        let all = [process("1"), process("2"), process("2")];
+        assert!(check_one_off(&all[0], &all).is_ok());
+        assert!(check_one_off(&all[1], &all).is_err());
+    }
+
+    #[test]
     fn each_deviation_from_the_file_is_found() {
         assert_eq!(failures(|_, _| {}), "");
         assert!(failures(|web, _| web.networks.clear()).contains("wrong networks"));

@@ -145,8 +145,8 @@ impl Spec {
         run
     }
 
-    /// As in Docker Compose, a run sees the files of the image in place of an anonymous volume. Inside
-    /// another mount that is not possible, so there it may read the volume.
+    /// As in Docker Compose, a run sees the files of the image in place of an anonymous volume.
+    /// Inside another mount that is not possible, so there it may read the volume.
     fn run_volumes(&self) -> Vec<Mount> {
         let container = &self.container;
         let targets = self.volumes.iter().map(|mount| &mount.target);

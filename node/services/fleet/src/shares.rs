@@ -1,8 +1,8 @@
 //! The limits of the fleet that all stacks share.
 //!
-//! **A stack may hold as much as stays free.** So one stack gets at most half, two get a third each,
-//! and a newcomer always finds room (the dynamic threshold of Choudhury and Hahne, 1998). What has
-//! no stack belongs to the admin, and may fill the limit.
+//! **A stack may hold as much as stays free.** So one stack gets at most half, two get a third
+//! each, and a newcomer always finds room (the dynamic threshold of Choudhury and Hahne, 1998).
+//! What has no stack belongs to the admin, and may fill the limit.
 //!
 //! Only growth is refused. A stack that is over its share keeps running, and can always shrink.
 

@@ -21,11 +21,10 @@
 //! with `pull`, `serve`, `download`, `tar_split`, `collector`, `disk_pressure` and
 //! `files`; `locks`, limits on parallel pulls; `bundle`, the runtime's configuration (pure); `key`,
 //! names of containers; `start` and `health`, starts and health checks of containers; `exec`,
-//! programs of operators, with [`helper`]; `overlay`, root file systems without a copy; `mounts`; `seccomp`, the
-//! filter for system calls; `network`, their namespaces and name files; `host`, what they get from
-//! the machine; [`shim`], their standard streams; `import`; `subpaths`; `copy`;
-//! `upload`, images without a registry; `eviction`; `network_volumes`;
-//! `signals`.
+//! programs of operators, with [`helper`]; `overlay`, root file systems without a copy; `mounts`;
+//! `seccomp`, the filter for system calls; `network`, their namespaces and name files; `host`, what
+//! they get from the machine; [`shim`], their standard streams; `import`; `subpaths`; `copy`;
+//! `upload`, images without a registry; `eviction`; `network_volumes`; `signals`.
 //!
 //! Caveats:
 //! - Files that a container writes outlive the attempt, but not the task.

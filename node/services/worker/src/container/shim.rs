@@ -28,7 +28,8 @@ pub struct Options {
     /// Whether output goes to the shim's own streams while somebody reads them, and only then to
     /// the logs.
     pub is_attached: bool,
-    /// With a terminal: a pipe with its new sizes. Each is rows and columns, as two big-endian bytes.
+    /// With a terminal: a pipe with its new sizes. Each is rows and columns, as two big-endian
+    /// bytes.
     pub resize_pipe: Option<PathBuf>,
     /// Whether standard input is a pipe that never ends, instead of that of the shim.
     pub stdin_open: bool,
