@@ -501,8 +501,8 @@ impl Model<'_> {
                 && (is_usual || self.grants.has(wanted, kind, None, name)),
         );
         match wanted {
-            "operate" => verdict.min(self.namespace(kind, stack, name)),
-            _ => verdict,
+            "secret-values" => verdict,
+            _ => verdict.min(self.namespace(kind, stack, name)),
         }
     }
 
