@@ -56,14 +56,14 @@ def test_the_kernel_merges_many_layers_as_the_archives_say(cluster):
     assert output.split() == ["1777", "130", "kept"]
 
 
-def test_versions_share_layers_and_a_prune_spares_the_rollback(cluster, monkeypatch):
+def test_versions_share_layers_and_a_prune_spares_the_kept_releases(cluster, monkeypatch):
     for version in range(5):
         push(data("lib", 38), Layer().add("version", str(version)))
         deploy(cluster)
     assert int(run("du", "-sm", str(cluster["m1"].data / "worker/images")).split()[0]) < 44
     cluster.cli("image prune")
     (node,) = cluster.json("image ls")["nodes"]
-    assert sorted(image["status"] for image in node["images"]) == ["in_use", "rollback"]
+    assert sorted(image["status"] for image in node["images"]) == ["in_use", *4 * ["rollback"]]
     monkeypatch.setattr(registry, "blobs", {})
     cluster.cli("service rollback t-app --wait")
     assert inside(cluster, "cat version") == "3"

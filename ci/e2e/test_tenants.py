@@ -56,7 +56,7 @@ def test_a_key_cannot_write_what_a_privileged_service_reads(machine):
 def test_a_key_cannot_take_the_names_or_ports_of_others(machine):
     admin, key = User(machine), User(machine, "operate:stack/shop")
     key.run("secret create shop-billing-password --stack shop --from-stdin")
-    edge = {"ports": [{"target": 80, "published": 8443, "mode": "host"}]}
+    edge = {"ports": [{"target": 8443, "published": 8443, "mode": "host"}]}
     admin.apply("shop-billing", {"edge": edge})
 
     key.run("secret create shop-billing-token --stack shop --from-stdin", "stack shop-billing")
