@@ -151,9 +151,9 @@ pub(crate) fn set_origin(head: &mut Parts, host: &Authority, source: &Source) {
 }
 
 fn is_claim(name: &str) -> bool {
-    // CGI gives `_` and `-` the same meaning.
-    if name.contains('_') {
-        return is_claim(&name.replace('_', "-"));
+    // CGI gives `_` and `-` the same meaning, and PHP also `.`.
+    if name.contains(['_', '.']) {
+        return is_claim(&name.replace(['_', '.'], "-"));
     }
     name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip" | "proxy")
 }

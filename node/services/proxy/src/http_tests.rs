@@ -191,7 +191,7 @@ async fn a_request_cannot_leave_its_route_or_forge_its_origin() {
             "{line} {rest}"
         );
     }
-    let forged = "x_forwarded_for: bad\r\nforwarded: bad\r\nconnection: x-forwarded-for\r\n\r\n";
+    let forged = "x_forwarded.for: bad\r\nforwarded: bad\r\nconnection: x-forwarded-for\r\n\r\n";
     let answer = ask(&mut client, "GET /api", forged).await;
     assert!(
         answer.contains("x-forwarded-for: 127.0.0.1\r\n") && !answer.contains("bad"),
