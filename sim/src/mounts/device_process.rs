@@ -275,6 +275,13 @@ impl mounter::Device for DeviceProcess {
         self.request(async move { this.commit().await })
     }
 
+    fn limit_space(&self, used_bytes_max: u64) -> Outcome<()> {
+        if let Some((_, cache)) = self.0.mount.get().filter(|_| !self.has_ended()) {
+            cache.limit_space(used_bytes_max);
+        }
+        Box::pin(async { Ok(()) })
+    }
+
     fn detach(&self) -> Outcome<()> {
         let this = self.clone();
         self.request(async move {

@@ -194,6 +194,10 @@ impl PageCache {
         Ok(cache)
     }
 
+    pub(super) fn limit_space(&self, used_bytes_max: u64) {
+        self.disk.set_capacity(used_bytes_max);
+    }
+
     /// Drops what is not committed. Calls on open files fail from now on.
     pub(super) fn unmount(&self) {
         self.host_disk.unmount(self.disk);

@@ -265,7 +265,7 @@ fn full_disk(freed_bytes: u64) -> DiskSpace {
         total: usage(10 * RESERVE_BYTES),
         free: usage(RESERVE_BYTES + freed_bytes),
         reserve_bytes: Some(RESERVE_BYTES),
-        manager_low_bytes: 0,
+        reserves: base::disk_space::Reserves::new(0),
     }
 }
 

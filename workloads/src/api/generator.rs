@@ -253,6 +253,8 @@ impl Generator {
             // They change several services at once. The generated stacks make these requests.
             Id::ApplyStack | Id::RollBackStack => body["dry_run"] == true,
             Id::ControlStack | Id::RemoveStack | Id::RunService => false,
+            // The model expects no refusals for a quota. The greedy stack has one.
+            Id::SetStackQuotas => false,
             Id::StartImport => body["node"].is_string(),
             Id::CreateApiKey | Id::RotateApiKey => {
                 self.secrets_left > 0 && body["member"].is_null()

@@ -348,6 +348,7 @@ fn initial_status(config: &Config) -> Status {
         revision: Revision(0),
         compacted_revision: Revision(0),
         history_from: Revision(1),
+        namespaces: Default::default(),
         key_count: 0,
         is_passive: false,
         feature_level: base::feature_level::MIN,

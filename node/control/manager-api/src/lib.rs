@@ -20,6 +20,7 @@ pub mod backup;
 pub mod last_seen;
 mod members;
 pub mod memory;
+mod namespaces;
 pub mod publisher;
 mod refusal;
 pub mod repair;
@@ -31,6 +32,7 @@ mod status_metrics;
 pub mod testing;
 pub mod watches;
 
+pub use namespaces::NamespaceStatus;
 pub use refusal::refusal;
 pub use security::authentication::CheckedState;
 pub use security::put_secret::check_secret;
@@ -164,6 +166,9 @@ pub struct Status {
     /// The first revision that can be watched.
     #[serde(skip)]
     pub history_from: Revision,
+    /// The keys of built-in services, in the order of their prefixes. Up to a second old.
+    #[serde(skip)]
+    pub namespaces: Arc<Vec<NamespaceStatus>>,
     /// Number of keys in the applied state.
     pub key_count: u64,
     /// True if keys cannot be written: during an import, or while another site is the primary.

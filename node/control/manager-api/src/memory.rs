@@ -90,7 +90,12 @@ impl Handle {
         timeout: Option<Duration>,
     ) -> Result<Outcome, Error> {
         let compacted = || self.status.borrow().compacted_revision.0;
-        if matches!(&command.op, Some(Op::Compact(compact)) if compact.revision > compacted()) {
+        let removes_history = match &command.op {
+            Some(Op::Compact(compact)) => compact.revision > compacted(),
+            Some(Op::CompactNamespace(compact)) => compact.revision > compacted(),
+            _ => false,
+        };
+        if removes_history {
             self.clock.sleep(COMPACTION_DELAY).await;
         }
         let bytes = command.result_bytes_max(value_bytes_max);

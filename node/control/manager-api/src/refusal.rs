@@ -28,6 +28,10 @@ pub fn refusal(refused: Refused) -> Error {
         Refusal::Conflict => (Code::Conflict, None),
         Refusal::Forbidden => (Code::Forbidden, None),
         Refusal::TooLarge => (Code::TooLarge, Some(SPLIT_HINT)),
+        Refusal::NoSpace => (
+            Code::ReadOnly,
+            Some("`seaworthy stack inspect` shows the usage"),
+        ),
         Refusal::NotPrimary => (Code::ReadOnly, Some(site::STATUS_HINT)),
         Refusal::ReadOnly => (Code::ReadOnly, Some(READ_ONLY_HINT)),
     };

@@ -54,6 +54,7 @@ pub fn status() -> Status {
         revision: Revision(0),
         compacted_revision: Revision(0),
         history_from: Revision(1),
+        namespaces: Default::default(),
         key_count: 0,
         is_passive: false,
         feature_level: base::feature_level::MAX,

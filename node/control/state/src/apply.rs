@@ -15,6 +15,7 @@ use base::error::Refusal;
 use base::types::{Index, Revision, Term};
 use base::view::{Applied, Error, Overlay, View, Writes, record_hash};
 use bytes::Bytes;
+use kv::command::DeleteDone;
 use kv::record::encode;
 use kv::{Abort, TXN_READ_BUDGET, refuse};
 use prost::Message;
@@ -89,6 +90,7 @@ pub struct Batch<'a> {
     pub(super) cluster_changed: bool,
     /// Whether the current entry removes compacted history even if little of it is waiting.
     pub(super) must_sweep: bool,
+    has_compacted_namespace: bool,
     /// Bytes of records in the outcomes so far.
     result_bytes: usize,
     /// Records that the batch's transactions have read.
@@ -125,6 +127,7 @@ impl<'a> Batch<'a> {
             cluster: None,
             cluster_changed: false,
             must_sweep: false,
+            has_compacted_namespace: false,
             result_bytes: 0,
             read_records: 0,
             level_max: u32::MAX,
@@ -164,6 +167,10 @@ impl<'a> Batch<'a> {
     /// counts: where a batch ends changes no outcome.
     pub fn is_read_budget_used(&self) -> bool {
         self.read_records >= READ_RECORDS_MAX || self.over.read_bytes() >= TXN_READ_BUDGET.bytes
+    }
+
+    pub fn has_compacted_namespace(&self) -> bool {
+        self.has_compacted_namespace
     }
 
     pub fn applied_index(&self) -> Index {
@@ -292,6 +299,9 @@ impl<'a> Batch<'a> {
         if changes_keys(&command.op) {
             self.check_writable(context)?;
         }
+        if !command.limits.is_empty() {
+            self.with_keys(|keys| keys.check_limits(&command.limits))?;
+        }
         match &command.op {
             Some(Op::Put(put)) => self
                 .key_command(context, |keys, at| keys.put_command(at, put))
@@ -322,6 +332,14 @@ impl<'a> Batch<'a> {
                 self.must_sweep = true;
                 self.with_keys(|keys| keys.compact(compact))?;
                 Ok(NOTHING)
+            }
+            Some(Op::CompactNamespace(compact)) => {
+                self.has_compacted_namespace = true;
+                let more = self.with_keys(|keys| keys.compact_namespace(compact))?;
+                Ok(Done::Delete(DeleteDone {
+                    more,
+                    ..DeleteDone::default()
+                }))
             }
             Some(Op::FirstRevision(_)) => {
                 self.meta.revision = self.meta.revision.max(1);
@@ -384,6 +402,10 @@ impl<'a> Batch<'a> {
             keys: all.keys,
             kept_revision: all.kept_revision,
             history_bytes: all.history_bytes,
+            feature_level: all.feature_level,
+            namespace_count: all.namespace_count,
+            namespaces_history_bytes: all.namespaces_history_bytes,
+            namespaces_compacted: all.namespaces_compacted,
             site: all.site.take(),
         };
         let over = &mut self.over;
@@ -398,6 +420,10 @@ impl<'a> Batch<'a> {
             keys: all.keys,
             kept_revision: all.kept_revision,
             history_bytes: all.history_bytes,
+            feature_level: all.feature_level,
+            namespace_count: all.namespace_count,
+            namespaces_history_bytes: all.namespaces_history_bytes,
+            namespaces_compacted: all.namespaces_compacted,
             site: all.site,
         } = keys.meta;
         result

@@ -8,8 +8,8 @@
 use base::member::Member;
 use bytes::Bytes;
 use kv::command::{
-    Compact, Delete, DeleteDone, LeaseDone, LeaseExpire, LeaseGrant, LeaseKeepAlive, LeaseRevoke,
-    Put, PutDone, Refused, Txn, TxnDone,
+    Compact, CompactNamespace, Delete, DeleteDone, LeaseDone, LeaseExpire, LeaseGrant,
+    LeaseKeepAlive, LeaseRevoke, NamespaceLimit, Put, PutDone, Refused, Txn, TxnDone,
 };
 
 /// The program version as a number: 1.2.3 is 1002003.
@@ -60,9 +60,12 @@ pub struct Command {
     /// decide about the claims of a command: see [`fleet::claims`].
     #[prost(bytes = "bytes", tag = "9")]
     pub grants: Bytes,
+    /// The namespaces to which it may add keys, with their limits as the leader knows them.
+    #[prost(message, repeated, tag = "31")]
+    pub limits: Vec<NamespaceLimit>,
     #[prost(
         oneof = "Op",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 30"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30"
     )]
     pub op: Option<Op>,
 }
@@ -112,6 +115,9 @@ pub enum Op {
     /// Compacts history up to a revision.
     #[prost(message, tag = "19")]
     Compact(Compact),
+    /// The result is a [`DeleteDone`], which says whether more history is left to remove.
+    #[prost(message, tag = "26")]
+    CompactNamespace(CompactNamespace),
     /// Raises the revision from 0 to 1 without a change of keys. Does nothing at other revisions.
     #[prost(message, tag = "30")]
     FirstRevision(Nothing),

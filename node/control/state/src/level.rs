@@ -111,6 +111,7 @@ impl Batch<'_> {
                 })?;
             }
             if (before + 1..=level).contains(&feature_level::V0_3) {
+                self.with_keys(|keys| keys.count_namespaces())?;
                 let at = self.entry_context(context);
                 self.change_cluster(|cluster| {
                     cluster.fleet.adopt_stacks(at);

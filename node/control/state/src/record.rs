@@ -69,6 +69,15 @@ pub struct Meta {
     /// Size of the replaced and deleted versions that are still stored, bytes.
     #[prost(uint64, tag = "21")]
     pub history_bytes: u64,
+    /// The number of [`kv::namespace::Namespace`] records.
+    #[prost(uint64, tag = "22")]
+    pub namespace_count: u64,
+    /// The part of `history_bytes` that is in namespaces.
+    #[prost(uint64, tag = "23")]
+    pub namespaces_history_bytes: u64,
+    /// The highest revision up to which any namespace is compacted.
+    #[prost(uint64, tag = "24")]
+    pub namespaces_compacted: u64,
 }
 
 impl Meta {

@@ -91,6 +91,7 @@ impl Batch<'_> {
             Some(Op::LeaseExpire(_)) => self.meta.is_passive(),
             // The export of a fenced site needs the history.
             Some(Op::Compact(compact)) => !site.follows && compact.revision > self.meta.compacted,
+            Some(Op::CompactNamespace(compact)) => !site.follows && compact.revision != 0,
             Some(Op::Site(command)) => {
                 site.is_importing() && !matches!(command.step, Some(SiteStep::Import(_)))
             }

@@ -191,4 +191,6 @@ pub enum Refusal {
     DuplicateKey = 12,
     /// This site is not the primary, or has no lease.
     NotPrimary = 13,
+    /// The keys of a built-in service have reached their limit.
+    NoSpace = 14,
 }

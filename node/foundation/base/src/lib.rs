@@ -6,16 +6,18 @@
 //! [`state_hashes`], comparing replicas; [`map`], a persistent map; [`tolerant`], reading what
 //! newer versions wrote; [`json_text`], deserializing large types with little code;
 //! [`feature_level`], what the members of a cluster may write; [`format_version`], refusing what
-//! this version cannot read; [`disk_error`], kinds of file system errors; [`files`], durable
-//! changes; [`permissions`], files that only this user may read; [`browsers`], requests that web
+//! this version cannot read; [`disk_error`], kinds of file system errors; [`disk_space`], who may
+//! fill a disk; [`files`], durable changes; [`permissions`], files that only this user may read; [`browsers`], requests that web
 //! pages of other sites must not make; [`time`] and [`rng`], what pure code knows of clocks and
 //! random numbers; [`journal`], events; [`member`], a manager.
 //!
-//! Nothing here uses a clock, a disk (except [`files`] and [`permissions`]) or the network.
+//! Nothing here uses a clock, a disk (except [`disk_space`], [`files`] and [`permissions`]) or the
+//! network.
 
 pub mod browsers;
 pub mod config;
 pub mod disk_error;
+pub mod disk_space;
 pub mod error;
 pub mod feature_level;
 pub mod files;

@@ -48,6 +48,12 @@ pub struct Peer {
 pub struct Group {
     pub id: GroupId,
     pub volume: String,
+    /// The stack that owns the volume; empty for none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub stack: String,
+    /// The most that all volumes of that stack may hold on one disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quota_bytes: Option<u64>,
     /// Whether an import or a conversion is still writing this copy.
     #[serde(default)]
     pub is_partial: bool,

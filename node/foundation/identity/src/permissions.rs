@@ -133,7 +133,8 @@ pub enum Grant {
     Role(Role),
     /// The role for the objects of a kind whose names start with a prefix.
     Scoped(Role, Kind, String),
-    /// The role for all that a stack owns. `operate` includes the use of its secrets.
+    /// The role for all that a stack owns. `operate` includes the use of its secrets. The data of
+    /// its built-in services belongs to it, too.
     Stack(Role, String),
     /// Appending records to the topics whose names start with a prefix.
     Write(String),
@@ -233,6 +234,7 @@ impl Grant {
                 .iter()
                 .chain(&values)
                 .map(|part| part.in_stack(stack))
+                .chain(builtin_data(*role, stack))
                 .collect();
         }
         let plain = self
@@ -306,6 +308,17 @@ impl Grant {
             }
         }
     }
+}
+
+/// The role for the keys, topics, groups and transactions of a stack's built-in services.
+fn builtin_data(role: Role, stack: &str) -> [Grant; 4] {
+    let of_kafka = |kind| Grant::Scoped(role, kind, format!("_stack.{stack}."));
+    [
+        Grant::Scoped(role, Kind::Key, format!("_stack/{stack}/")),
+        of_kafka(Kind::Topic),
+        of_kafka(Kind::Group),
+        of_kafka(Kind::Transaction),
+    ]
 }
 
 /// Whether `path` is `top` or below it. `/srv` does not include `/srv2`. The caller resolves

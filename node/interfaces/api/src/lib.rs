@@ -107,7 +107,7 @@ struct Api {
     admission: Option<Arc<proxy::admission::Admission>>,
     audit: access::audit::Recorder,
     diagnostics: cluster::diagnostics::Diagnostics,
-    disk_forecast: Mutex<cluster::disk_forecast::DiskForecast>,
+    disk_forecast: Mutex<base::disk_space::Forecast>,
     /// The time of the last snapshot for a backup.
     backup_time_ms: Mutex<u64>,
     /// Cancelled when the node is stopping.

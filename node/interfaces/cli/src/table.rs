@@ -93,23 +93,7 @@ pub fn cell(bytes: Option<Vec<u8>>) -> String {
     cut + "…"
 }
 
-/// A size with a binary unit, such as `1.5 KiB`.
-pub fn size(bytes: u64) -> String {
-    const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
-    if bytes < 1024 {
-        return format!("{bytes} B");
-    }
-    let mut number = bytes as f64;
-    let mut unit = "B";
-    for next in UNITS {
-        if number < 1024.0 {
-            break;
-        }
-        number /= 1024.0;
-        unit = next;
-    }
-    format!("{number:.1} {unit}")
-}
+pub use service::share::format_bytes as size;
 
 /// Time since `then_ms` in one unit: `12s`, `5m`, `3h`, `2d`.
 pub fn ago(now_ms: u64, then_ms: u64) -> String {

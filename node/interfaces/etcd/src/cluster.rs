@@ -146,6 +146,28 @@ pub(crate) async fn move_leader(
     Ok(HeaderResponse { header })
 }
 
+/// The size of the store. A built-in service sees only its own keys.
+struct Space {
+    bytes: u64,
+    is_full: bool,
+}
+
+impl Space {
+    fn of(call: &Call, status: &manager_api::Status) -> Space {
+        let Some(tenant) = call.credential.tenant() else {
+            return Space {
+                bytes: status.store_bytes,
+                is_full: status.read_only,
+            };
+        };
+        let keys = status.namespace(tenant.prefix.as_bytes());
+        Space {
+            bytes: keys.map_or(0, |keys| keys.state.bytes),
+            is_full: status.read_only || keys.is_some_and(|keys| keys.is_full()),
+        }
+    }
+}
+
 pub(crate) async fn status(call: &Call, _: AnyRequest) -> Result<StatusResponse, Status> {
     let status = call.node.handle.status();
     let mut errors = Vec::new();
@@ -158,10 +180,11 @@ pub(crate) async fn status(call: &Call, _: AnyRequest) -> Result<StatusResponse,
             status.condition
         ));
     }
-    if status.read_only {
+    let space = Space::of(call, &status);
+    if space.is_full {
         errors.push("NOSPACE".to_owned());
     }
-    let bytes = signed(status.store_bytes);
+    let bytes = signed(space.bytes);
     Ok(StatusResponse {
         header: call.current_header(),
         version: VERSION.to_owned(),
@@ -183,9 +206,9 @@ pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
         member_id: status.id.0,
         alarm: AlarmType::NoSpace as i32,
     };
-    let alarms: Vec<AlarmMember> = status.read_only.then_some(no_space).into_iter().collect();
+    let alarms = Vec::from_iter(Space::of(call, &status).is_full.then_some(no_space));
     let is_get = request.action == AlarmAction::Get as i32;
-    if request.action == AlarmAction::Activate as i32 || !is_get && !alarms.is_empty() {
+    if request.action == AlarmAction::Activate as i32 || !is_get && status.read_only {
         let message =
             "etcdserver: alarms clear automatically once their cause is resolved: free disk space";
         return Err(Status::new(Code::FailedPrecondition, message));
@@ -198,7 +221,9 @@ pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
 
 /// There is nothing to do: space is reused while the node works.
 pub(crate) async fn defragment(call: &Call, _: AnyRequest) -> Result<HeaderResponse, Status> {
-    call.check_admin()?;
+    if call.credential.tenant().is_none() {
+        call.check_admin()?;
+    }
     // etcd's answer has no header.
     Ok(HeaderResponse::default())
 }

@@ -15,10 +15,13 @@ use base::config::Limits;
 use base::types::Consistency;
 use bytes::Bytes;
 pub(crate) use etcd_protocol::signed;
-use kv::command::{Compact, Delete, Get, GetDone, Put, Selection, Target};
+use kv::command::{Compact, CompactNamespace, Delete, Get, GetDone, Put, Selection, Target};
 use kv::{Access, command};
 use manager_api::ReadFreshness;
 use state::command::{Done, Nothing, Op};
+
+/// Each step removes up to 64 MiB.
+const COMPACTION_STEPS_MAX: u32 = 16;
 
 pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
     let query = get(&request, &call.node.limits)?;
@@ -44,7 +47,7 @@ fn consistency(is_serializable: bool) -> Consistency {
     }
 }
 
-async fn read(
+pub(crate) async fn read(
     call: &Call,
     query: &Get,
     consistency: Consistency,
@@ -103,17 +106,20 @@ pub(crate) async fn compact(
     call: &Call,
     request: CompactionRequest,
 ) -> Result<HeaderResponse, Status> {
-    let is_tenant = call.credential.tenant().is_some();
-    if !is_tenant {
+    let tenant = call.credential.tenant();
+    if tenant.is_none() {
         call.check_history_admin()?;
     }
     let revision = u64::try_from(request.revision).map_err(|_| COMPACTED)?;
     if revision == 0 {
         return Err(COMPACTED);
     }
-    if is_tenant {
-        // All tenants share the history, so it stays until the cluster compacts it. A read at the
-        // revision fails as the compaction would, if that is in the future or compacted.
+    if let Some(tenant) = tenant {
+        if call.node.handle.status().feature_level >= base::feature_level::V0_3 {
+            return compact_namespace(call, &tenant.prefix, revision).await;
+        }
+        // Until the upgrade is finished, the history stays. A read at the revision fails as the
+        // compaction would, if that is in the future or compacted.
         let read = call.namespace().request(RangeRequest {
             key: Bytes::from_static(&[0]),
             revision: request.revision,
@@ -124,6 +130,31 @@ pub(crate) async fn compact(
     }
     let (revision, _) = call.commit(Op::Compact(Compact { revision })).await?;
     let header = call.header(revision);
+    Ok(HeaderResponse { header })
+}
+
+/// The client may want to use the space at once, so this removes the first part of the history. The
+/// leader removes the rest.
+async fn compact_namespace(
+    call: &Call,
+    prefix: &str,
+    revision: u64,
+) -> Result<HeaderResponse, Status> {
+    let step = |revision| {
+        let prefix = prefix.to_owned();
+        call.commit(Op::CompactNamespace(CompactNamespace { prefix, revision }))
+    };
+    let (latest, mut done) = step(revision).await?;
+    for _ in 1..COMPACTION_STEPS_MAX {
+        if !matches!(&done, Done::Delete(done) if done.more) {
+            break;
+        }
+        // The compaction has taken effect, so the client must not get an error now.
+        let Ok((_, next)) = step(0).await else { break };
+        done = next;
+    }
+
+    let header = call.header(latest);
     Ok(HeaderResponse { header })
 }
 

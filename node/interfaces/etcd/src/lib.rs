@@ -26,6 +26,7 @@ mod access;
 mod auth;
 mod authority;
 mod batch;
+mod bolt;
 mod cluster;
 mod election;
 mod encoding;
@@ -40,6 +41,7 @@ pub mod server;
 mod services;
 mod snapshot;
 mod status;
+mod tenant_snapshot;
 #[cfg(test)]
 mod tests;
 mod txn;

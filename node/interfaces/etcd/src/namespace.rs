@@ -29,8 +29,7 @@ impl Namespace {
 
     /// The tenant's leases add a number of 32 bits to this id, which itself is never granted.
     pub(crate) fn lease_base(&self) -> Option<i64> {
-        let service = self.0.as_ref()?.service.0 % (1 << 30);
-        Some(((1_u64 << 62) | (service << 32)).cast_signed())
+        Some(service::builtin::lease_base(self.0.as_ref()?.service).cast_signed())
     }
 
     /// The cluster's id for a client's. One beyond 32 bits becomes an id that does not exist.

@@ -16,6 +16,9 @@ const PART_MEMORY_BYTES: usize = 2 << 20;
 const NO_RECOVERY_KEY: &str = "etcdserver: the snapshot would not contain the values of secrets: create a recovery key with `seaworthy backup key`";
 
 pub(crate) async fn snapshot(call: &mut Call, answer: &mut Answer) -> Result<(), Status> {
+    if call.credential.tenant().is_some() {
+        return Box::pin(crate::tenant_snapshot::snapshot(call, answer)).await;
+    }
     call.check_admin()?;
     let _memory = answer
         .account

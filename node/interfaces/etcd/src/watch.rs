@@ -440,7 +440,11 @@ impl Watches {
                 // The first revision that can still be watched. The status may be older than the
                 // store, and must not send the client back to a revision that has just failed.
                 let after = Revision(watch.next.0 + 1);
-                let first = self.status.borrow().history_from.max(after);
+                let first = {
+                    let status = self.status.borrow();
+                    let own = status.namespace(key).map_or(0, |keys| keys.state.compacted);
+                    status.history_from.max(Revision(own)).max(after)
+                };
                 let reason = crate::status::COMPACTED.message;
                 self.cancel(id, first.0, &reason, answer).await?;
             }

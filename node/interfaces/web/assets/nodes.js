@@ -78,6 +78,38 @@ export function Nodes() {
   `;
 }
 
+const DISK_USES = {
+  containers: "Container files and logs",
+  topics: "Topics",
+  keys: "Keys",
+  images: "Images",
+  other: "Other files",
+};
+
+const DISK_COLUMNS = [
+  { name: "Stack", width: "minmax(6rem, 1fr)", cell: (user) => user.stack, class: "name" },
+  {
+    name: "Data",
+    width: "minmax(8rem, 2fr)",
+    cell: (user) => DISK_USES[user.kind] ?? `Volume ${user.name}`,
+  },
+  { name: "Size", width: "7rem", cell: (user) => size(user.bytes), class: "number" },
+];
+
+/** Who uses the disk of a worker, the largest first. */
+function DiskUsers({ node }) {
+  const disk = useNodesUsage(`&${new URLSearchParams({ node })}`).value?.nodes[node]?.disk;
+  if (!disk?.size_bytes) return "";
+  return html`
+    <section>
+      <h2>Disk</h2>
+      <p class="dim">${size(disk.spare_bytes)} of ${size(disk.size_bytes)} are left for stacks.</p>
+      <${Table} label="Disk usage" columns=${DISK_COLUMNS} items=${disk.users}
+        keyOf=${(user) => `${user.stack}/${user.kind}/${user.name}`} empty="Nothing is stored." />
+    </section>
+  `;
+}
+
 export function Node({ name }) {
   const node = state.nodes.findLast((one) => one.name === name);
   const tasks = useMemo(
@@ -105,6 +137,7 @@ export function Node({ name }) {
       worker && ["Since", html`<${Ago} ms=${worker.changed_ms} />`],
     ]} />
     ${worker && html`<${Charts} node=${name} />`}
+    ${worker && html`<${DiskUsers} node=${name} />`}
     ${worker && html`<section><h2>Tasks</h2><${TaskTable} tasks=${tasks} of="node" /></section>`}
     <${Effects} target=${name} />
     ${worker && html`<section><h2>Events</h2><${Events} events=${events} empty="No recent events." /></section>`}

@@ -128,7 +128,7 @@ impl<'a> Batch<'_, 'a> {
             create_revision: kv.create_revision,
             prev: loaded.filter(|_| put.prev),
         };
-        self.change(context, held, Some(kv));
+        self.change(context, held, Some(kv))?;
         Ok(done)
     }
 
@@ -149,7 +149,7 @@ impl<'a> Batch<'_, 'a> {
             if delete.prev {
                 done.prev.push(held.version.load(&*self.over)?);
             }
-            self.change(context, Some(held), None);
+            self.change(context, Some(held), None)?;
         }
         Ok(done)
     }
@@ -204,7 +204,7 @@ impl<'a> Batch<'_, 'a> {
         context: &mut CommandContext,
         before: Option<CurrentRecord>,
         after: Option<KeyValue>,
-    ) {
+    ) -> Result<(), Error> {
         let sub = context.events;
         context.events += 1;
         let old = before.as_ref().map(|held| held.version);
@@ -232,7 +232,14 @@ impl<'a> Batch<'_, 'a> {
         let event_key = keys::history(context.revision, sub);
         let event_hash = self.over.add(event_key, encode(&past));
         let new = Version::of(&past.event.kv, sub, event_hash);
-        let new = (!past.event.deleted).then(|| encode(&new));
+        let new = (!past.event.deleted).then_some(new);
+        if let Some(prefix) = self.account_of(&key) {
+            self.update_namespace(prefix, |namespace| {
+                namespace.bytes += new.map_or(0, |new| new.stored_bytes(&key));
+                namespace.history_bytes += old.map_or(0, |old| old.stored_bytes(&key));
+            })?;
+        }
+        let new = new.as_ref().map(encode);
         let raw = old.as_ref().map(encode);
         self.over.replace(keys::current(&key), raw.as_deref(), new);
         if let Some((old, raw)) = old.zip(raw) {
@@ -240,6 +247,7 @@ impl<'a> Batch<'_, 'a> {
                 .add(keys::former(&key, context.revision, sub), raw);
             self.meta.history_bytes += old.stored_bytes(&key);
         }
+        Ok(())
     }
 
     /// Moves a key from its old lease to its new one.

@@ -238,6 +238,25 @@ pub struct Compact {
     pub revision: u64,
 }
 
+/// Compacts the history of one [namespace](crate::namespace).
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CompactNamespace {
+    #[prost(string, tag = "1")]
+    pub prefix: String,
+    /// As in [`Compact`]. Zero only continues the removal of what is compacted.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+}
+
+/// A namespace that has this many bytes accepts no put.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct NamespaceLimit {
+    #[prost(string, tag = "1")]
+    pub prefix: String,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+}
+
 /// A key with its value and metadata.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct KeyValue {

@@ -103,13 +103,10 @@ impl Batch<'_, '_> {
             let (revision, sub) = event.at;
             if let Some((key, former)) = event.former {
                 let place = keys::former(&key, revision, sub);
-                // Only the first revision can have been passed before.
-                if revision > from.0 || self.over.get(&place)?.is_some() {
-                    self.over.replace(place, Some(&encode(&former)), None);
-                    let value = keys::history(former.mod_revision, former.sub);
-                    self.over.remove_unread(value, former.event_hash);
-                    let bytes = &mut self.meta.history_bytes;
-                    *bytes = bytes.saturating_sub(former.stored_bytes(&key));
+                // Only the first revision can have been passed before, except in a namespace.
+                let is_stored = revision > from.0 && self.account_of(&key).is_none();
+                if is_stored || self.over.get(&place)?.is_some() {
+                    self.remove_former(&key, event.at, &former)?;
                 }
             }
             if let Some(share) = event
@@ -120,6 +117,29 @@ impl Batch<'_, '_> {
             }
         }
         Ok(())
+    }
+
+    /// Removes the version of `key` that the event at `ended_by` has replaced, with its value.
+    pub(super) fn remove_former(
+        &mut self,
+        key: &[u8],
+        ended_by: (u64, u32),
+        former: &Version,
+    ) -> Result<(), Error> {
+        let place = keys::former(key, ended_by.0, ended_by.1);
+        self.over.replace(place, Some(&encode(former)), None);
+        let value = keys::history(former.mod_revision, former.sub);
+        self.over.remove_unread(value, former.event_hash);
+
+        let bytes = former.stored_bytes(key);
+        self.meta.history_bytes = self.meta.history_bytes.saturating_sub(bytes);
+        let Some(prefix) = self.account_of(key) else {
+            return Ok(());
+        };
+        self.update_namespace(prefix, |namespace| {
+            namespace.bytes = namespace.bytes.saturating_sub(bytes);
+            namespace.history_bytes = namespace.history_bytes.saturating_sub(bytes);
+        })
     }
 }
 

@@ -1,7 +1,8 @@
 //! What holds between the records of keys, events and leases after every entry.
 
 use crate::keys;
-use crate::record::{self, StoredEvent, Version, decode, encode};
+use crate::namespace::{Namespace, namespace_of, namespaces};
+use crate::record::{self, Meta, StoredEvent, Version, decode, encode};
 use base::view::{Bounds, Error, View, record_hash};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ pub fn check_invariants(view: &dyn View) -> Result<(), Error> {
     if meta.phase().is_installing() {
         return Ok(());
     }
-    let [current, former, history, links] =
+    let [current, former, history, links, _] =
         keys::data_ranges().map(|range| read_family(view, range));
     let leases = read_family(view, keys::lease_range());
     let (Some(current), Some(former), Some(history), Some(links), Some(leases)) =
@@ -35,6 +36,11 @@ pub fn check_invariants(view: &dyn View) -> Result<(), Error> {
         let written = Version::of(&kv, version.sub, record_hash(&place, raw));
         Ok::<_, Error>(kv.key == key && written == version)
     };
+
+    let namespaces = namespaces(view)?;
+    if meta.has_namespaces() {
+        check_accounts(&meta, &namespaces, &current, &former)?;
+    }
 
     assert_eq!(current.len() as u64, meta.keys, "all keys are counted");
     let mut needed_links = BTreeSet::new();
@@ -73,7 +79,9 @@ pub fn check_invariants(view: &dyn View) -> Result<(), Error> {
         assert_eq!(past.event.kv.mod_revision, revision);
         assert!(revision <= meta.revision, "no event is in the future");
         let indexed = former.get(&keys::former(&past.event.kv.key, revision, sub));
-        if revision > meta.compacted {
+        let namespace = namespace_of(&past.event.kv.key).and_then(|prefix| namespaces.get(prefix));
+        let own_compacted = namespace.map_or(0, |namespace| namespace.compacted);
+        if revision > meta.compacted.max(own_compacted) {
             let ended = past.former.as_ref().map(encode);
             assert_eq!(
                 indexed,
@@ -88,6 +96,34 @@ pub fn check_invariants(view: &dyn View) -> Result<(), Error> {
             );
         }
     }
+    Ok(())
+}
+
+fn check_accounts(
+    meta: &Meta,
+    namespaces: &BTreeMap<String, Namespace>,
+    current: &Records,
+    former: &Records,
+) -> Result<(), Error> {
+    let current = (current.iter()).map(|(key, raw)| (keys::user_key(key), raw, false));
+    let former = (former.iter()).map(|(key, raw)| (keys::former_user_key(key), raw, true));
+    let mut counted = BTreeMap::<String, (u64, u64)>::new();
+    for (key, raw, is_former) in current.chain(former) {
+        if let Some(prefix) = namespace_of(&key) {
+            let bytes = decode::<Version>("version", raw.clone())?.stored_bytes(&key);
+            let (all, history) = counted.entry(prefix.to_owned()).or_default();
+            *all += bytes;
+            *history += if is_former { bytes } else { 0 };
+        }
+    }
+
+    let stored = namespaces.iter().filter(|(_, stored)| stored.bytes > 0);
+    let stored =
+        stored.map(|(prefix, stored)| (prefix.clone(), (stored.bytes, stored.history_bytes)));
+    assert_eq!(counted, stored.collect(), "each namespace is counted");
+    let history_bytes: u64 = counted.values().map(|(_, history)| history).sum();
+    assert_eq!(history_bytes, meta.namespaces_history_bytes);
+    assert_eq!(namespaces.len() as u64, meta.namespace_count);
     Ok(())
 }
 
@@ -110,7 +146,6 @@ mod tests {
     use super::*;
     use crate::Batch;
     use crate::command::{LeaseGrant, Put};
-    use crate::record::Meta;
     use base::view::{APPLIED_KEY, Applied, FORMAT, META_KEY, Memory, Overlay};
 
     /// Checks a state with one key, written twice and with a lease, that lacks the record `lost`.

@@ -13,6 +13,7 @@ const FORMER: u8 = 0x11;
 const HISTORY: u8 = 0x20;
 const LEASE: u8 = 0x30;
 const LEASE_KEY: u8 = 0x31;
+const NAMESPACE: u8 = 0x32;
 const STAGED: u8 = 0x38;
 const HELD_EVENT: u8 = 0x39;
 
@@ -142,6 +143,32 @@ pub(super) fn lease_key_user_key(record_key: &Bytes) -> Bytes {
     record_key.slice(9.min(record_key.len())..)
 }
 
+/// The state of the namespace with this prefix.
+pub(super) fn namespace(prefix: &[u8]) -> Bytes {
+    key(NAMESPACE, &[], prefix)
+}
+
+pub(super) fn namespace_range() -> Bounds {
+    family_range(NAMESPACE)
+}
+
+/// The current records of the keys below a prefix that ends with a slash.
+pub(super) fn current_prefix_range(prefix: &str) -> Bounds {
+    current_range(prefix.as_bytes(), Some(&prefix_end(prefix)))
+}
+
+/// The same for their former versions.
+pub(super) fn former_prefix_range(prefix: &str) -> Bounds {
+    former_range(prefix.as_bytes(), Some(&prefix_end(prefix)))
+}
+
+fn prefix_end(prefix: &str) -> Vec<u8> {
+    let name = prefix
+        .strip_suffix('/')
+        .expect("a prefix ends with a slash");
+    [name.as_bytes(), &[b'/' + 1]].concat()
+}
+
 /// A key of the primary site during a full copy.
 pub(super) fn staged(user_key: &[u8]) -> Bytes {
     key(STAGED, &[], user_key)
@@ -161,8 +188,8 @@ pub(super) fn held_event(number: u32) -> Bytes {
 }
 
 /// Everything that a full copy replaces.
-pub(super) fn data_ranges() -> [Bounds; 4] {
-    [CURRENT, FORMER, HISTORY, LEASE_KEY].map(family_range)
+pub(super) fn data_ranges() -> [Bounds; 5] {
+    [CURRENT, FORMER, HISTORY, LEASE_KEY, NAMESPACE].map(family_range)
 }
 
 fn family_range(family: u8) -> Bounds {

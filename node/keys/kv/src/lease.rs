@@ -134,7 +134,7 @@ impl Batch<'_, '_> {
         if is_complete || context.events == 0 {
             for key in tied {
                 if let Some(held) = self.current_record(&key)? {
-                    self.change(context, Some(held), None);
+                    self.change(context, Some(held), None)?;
                 }
             }
         }

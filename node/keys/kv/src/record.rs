@@ -30,6 +30,9 @@ pub struct Meta {
     /// Number of existing keys.
     #[prost(uint64, tag = "13")]
     pub keys: u64,
+    /// Zero for level 1.
+    #[prost(uint32, tag = "14")]
+    pub feature_level: u32,
     /// None if the cluster was never paired with another site.
     #[prost(message, optional, boxed, tag = "16")]
     pub site: Option<Box<SiteMeta>>,
@@ -39,6 +42,15 @@ pub struct Meta {
     /// Size of the replaced and deleted versions that are still stored, bytes.
     #[prost(uint64, tag = "21")]
     pub history_bytes: u64,
+    /// The number of [`crate::namespace::Namespace`] records.
+    #[prost(uint64, tag = "22")]
+    pub namespace_count: u64,
+    /// The part of `history_bytes` that is in namespaces.
+    #[prost(uint64, tag = "23")]
+    pub namespaces_history_bytes: u64,
+    /// The highest revision up to which any namespace is compacted.
+    #[prost(uint64, tag = "24")]
+    pub namespaces_compacted: u64,
 }
 
 /// The first revision that can be watched, by these fields of [`Meta`].

@@ -9,6 +9,7 @@ use super::batch::{Abort, Batch, CommandContext, TXN_READ_BUDGET, refuse};
 use super::change::{check_delete, check_put, check_span, invalid};
 use super::command::{Compare, Delete, Get, GetDone, Step, StepDone, Txn, TxnDone, TxnOp, TxnStep};
 use super::index::KeyRange;
+use super::namespace::compacted_in;
 use super::read::{Comparison, RangeCursor};
 use super::scans::SharedScans;
 use base::error::Refusal;
@@ -120,12 +121,12 @@ impl<'a> Batch<'_, 'a> {
         self.choose(context, &scans, txn, &mut choices)?;
         // The number of changes and the size of the outcome are known only after execution, so a
         // limit can be hit halfway. Save what is needed to undo the writes.
-        let (counts, used) = ((self.meta.keys, self.meta.history_bytes), context.used);
+        let (meta, used) = (self.meta.clone(), context.used);
         self.over.begin();
         let done = self.execute_txn(context, &scans, txn, &mut choices.into_iter());
         if let Err(Abort::Refused(_)) = &done {
             self.over.roll_back();
-            (self.meta.keys, self.meta.history_bytes) = counts;
+            self.meta = meta;
             // The read budget is not refunded, because the reads took time all the same.
             let budget = context.used.read_budget;
             (context.events, context.used) = (0, used);
@@ -153,7 +154,7 @@ impl<'a> Batch<'_, 'a> {
         for op in branch(txn, succeeded) {
             match &op.step {
                 Some(TxnStep::Put(put)) => self.check_put_state(context, put)?,
-                Some(TxnStep::Get(get)) => self.check_revision(get.revision)?,
+                Some(TxnStep::Get(get)) => self.check_revision(get)?,
                 Some(TxnStep::Txn(txn)) => self.choose(context, scans, txn, choices)?,
                 Some(TxnStep::Delete(_)) | None => {}
             }
@@ -207,14 +208,17 @@ impl<'a> Batch<'_, 'a> {
     }
 
     /// Rejects a read at a compacted or future revision.
-    fn check_revision(&self, revision: u64) -> Result<(), Abort> {
+    fn check_revision(&self, get: &Get) -> Result<(), Abort> {
+        let revision = get.revision;
         if revision > self.meta.revision {
             return Err(refuse(
                 Refusal::FutureRevision,
                 "the revision does not exist yet",
             ));
         }
-        if revision != 0 && revision < self.meta.compacted {
+        let range = (&get.key, &get.range_end);
+        let compacted = compacted_in(&*self.over, &self.meta, range, revision)?;
+        if revision != 0 && revision < compacted.max(self.meta.compacted) {
             return Err(refuse(Refusal::Compacted, "the revision was compacted"));
         }
         Ok(())

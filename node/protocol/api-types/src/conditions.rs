@@ -193,6 +193,11 @@ kinds! {
         ["worker has a full disk or volume", "workers have full disks or volumes"],
         "free disk space; if the worker's own disk is full, drain it meanwhile: seaworthy node \
          drain NAME";
+    /// Writes to a volume, the topics or the keys of the stack fail, because it has used up its disk
+    /// space or its quota.
+    StackOutOfSpace "stack_out_of_space": Failure Services "Degraded",
+        ["stack is out of disk space", "stacks are out of disk space"],
+        "delete some of its data, or add disk space; see: seaworthy stack inspect NAME";
     /// A firewall blocks the worker's containers, or their network cannot be set up.
     ContainerNetwork "container_network": Failure Workers "WorkerDegraded",
         ["worker has no container network", "workers have no container network"],
@@ -233,6 +238,10 @@ kinds! {
     StorageDiskLow "storage_disk_low": Warning Workers "VolumeAtRisk",
         ["worker is low on space for replicas", "workers are low on space for replicas"],
         "free space on its machine, or delete files in its volumes; see: seaworthy volume ls";
+    /// The worker's disk has little space left for stacks, or will have none within a week.
+    WorkerDiskLow "worker_disk_low": Warning Workers "WorkerDegraded",
+        ["worker is low on disk space", "workers are low on disk space"],
+        "delete data of the largest user, or add disk space; see: seaworthy node ls";
     /// Only one machine can hold the floating IP, or a restore has disabled it.
     FloatingIpDegraded "floating_ip_degraded": Warning Workers "Degraded",
         ["floating IP needs attention", "floating IPs need attention"], "seaworthy floating-ip ls";

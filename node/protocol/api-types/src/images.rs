@@ -75,6 +75,10 @@ pub struct PushRequest {
     /// From the previous response.
     #[serde(default)]
     pub failed: BTreeMap<String, String>,
+    /// The placement constraints of each service that will run it. It is stored only on workers
+    /// that suit one of them. By default, those of the services that have an image of this name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub placements: Vec<Vec<String>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -114,10 +114,33 @@ pub struct StackInfo {
 pub struct StackResponse {
     #[serde(flatten)]
     pub stack: StackInfo,
-    /// What it holds of each cluster-wide limit.
-    pub usage: Vec<service::share::Usage>,
     #[serde(flatten)]
     pub fresh: ReadHeader,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "StackUsageResponse")]
+pub struct UsageResponse {
+    /// What it holds of each cluster-wide limit.
+    pub limits: Vec<service::share::Usage>,
+    /// Its data, on the machine that has most. The sizes follow the disks with a delay.
+    pub disk: Vec<service::share::DiskUsage>,
+    /// The topics of its built-in services.
+    pub topics: Vec<String>,
+    /// The prefixes below which its built-in services have keys.
+    pub key_prefixes: Vec<String>,
+    #[serde(flatten)]
+    pub fresh: ReadHeader,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = StackQuotasRequest {
+    quotas: [(service::share::Resource::Services, Some(100))].into(),
+})]
+pub struct StackQuotasRequest {
+    /// Null removes a quota. Those that are not listed stay.
+    pub quotas: std::collections::BTreeMap<service::share::Resource, Option<u64>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

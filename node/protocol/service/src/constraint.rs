@@ -82,6 +82,13 @@ impl Constraint {
         })
     }
 
+    pub fn is_about_platform(&self) -> bool {
+        matches!(
+            self.subject,
+            Subject::Platform | Subject::Os | Subject::Arch
+        )
+    }
+
     /// Whether a worker with this name, platform and these labels satisfies the constraint.
     pub fn holds(&self, name: &str, platform: &str, labels: &BTreeMap<String, String>) -> bool {
         let found = match &self.subject {

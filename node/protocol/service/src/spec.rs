@@ -52,6 +52,11 @@ pub struct Spec {
     /// its own. Needs a stack, and 0 replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub builtin: Option<crate::builtin::Builtin>,
+    #[serde(
+        default,
+        skip_serializing_if = "crate::builtin::BuiltinSettings::is_default"
+    )]
+    pub builtin_settings: crate::builtin::BuiltinSettings,
     /// Program and arguments. With an image: replaces its entrypoint and command.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
@@ -526,6 +531,7 @@ impl Spec {
             replicas: one(),
             image: None,
             builtin: None,
+            builtin_settings: Default::default(),
             command: command.iter().map(|&word| word.to_owned()).collect(),
             env: BTreeMap::new(),
             working_dir: None,

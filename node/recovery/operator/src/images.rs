@@ -35,6 +35,8 @@ pub struct Upload {
     image: String,
     config: String,
     /// The first of its missing layers is being sent.
+    /// See [`PushRequest::placements`].
+    pub placements: Vec<Vec<String>>,
     progress: PushAnswer,
     /// Receivers and layers, to notice a worker that keeps asking for the same one.
     sent: BTreeSet<(String, String)>,
@@ -48,6 +50,7 @@ impl Upload {
             remote: with_long_timeout(remote),
             image,
             config,
+            placements: Vec::new(),
             progress: PushAnswer::default(),
             sent: BTreeSet::new(),
             offset: 0,
@@ -72,6 +75,7 @@ impl Upload {
                 config: self.config.clone(),
                 stored: self.progress.stored.clone(),
                 failed: self.progress.failed.clone(),
+                placements: self.placements.clone(),
             };
             // No pause: a busy worker delays its response.
             let call = Call::<PushImage>::new().with(&IMAGE, self.image.clone());

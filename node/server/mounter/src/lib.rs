@@ -45,6 +45,18 @@ impl Mounter for StorageClient {
         })
     }
 
+    fn available_space<'a>(
+        &self,
+        control: &'a mut Stream,
+        group: GroupId,
+        used_bytes: u64,
+    ) -> BoxFuture<'a, Result<Option<u64>, String>> {
+        Box::pin(async move {
+            let available = storage::control::available_space(control, group, used_bytes).await;
+            available.map_err(|error| error.message)
+        })
+    }
+
     fn copy_images<'a>(
         &self,
         control: &'a mut Stream,

@@ -243,6 +243,7 @@ pub async fn start_with_remote(
             broker::Options {
                 listeners: named_addresses,
                 bytes_max,
+                memory_bytes: memory_bytes as u64,
                 create_on_use,
                 num_partitions,
                 zone,

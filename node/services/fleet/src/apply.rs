@@ -146,6 +146,7 @@ impl Fleet {
                 worker,
                 replace,
             } => self.import_volume(name, worker.as_deref(), *replace, at),
+            Command::QuotaSet { stack, quotas } => self.set_quotas(stack, quotas, at),
             Command::VolumeSeed { seed } => self.seed_volume(seed, at),
             Command::VolumeConvert {
                 name,
@@ -204,7 +205,7 @@ impl Fleet {
     }
 
     /// Increases the version of the worker's assignments.
-    fn assignments_changed(&mut self, worker: WorkerId, at: EntryContext) {
+    pub(crate) fn assignments_changed(&mut self, worker: WorkerId, at: EntryContext) {
         if let Some(details) = self.worker_details.get_mut(&worker) {
             details.assignments_version = at.index;
             self.mark_dirty(Key::Worker(worker));

@@ -135,6 +135,11 @@ pub enum Command {
     },
     /// Stops, starts or restarts the services of a stack.
     StackControl { name: String, action: StackAction },
+    /// Sets quotas of a stack, or removes those that are `None`.
+    QuotaSet {
+        stack: String,
+        quotas: std::collections::BTreeMap<service::share::Resource, Option<u64>>,
+    },
     /// Removes the services and the releases of a stack.
     StackRemove { name: String },
     /// Registers a worker with everything it has. Returns `CommandResult::WorkerRegistered`.
@@ -340,6 +345,7 @@ impl Command {
                 | Command::RampVerdict { .. }
                 | Command::ReleaseStep { .. }
                 | Command::StackRemove { .. }
+                | Command::QuotaSet { .. }
                 | Command::StackControl {
                     action: StackAction::Stop,
                     ..

@@ -80,6 +80,10 @@ pub struct Fleet {
     pub releases: PersistentMap<(String, u64), Vec<ReleaseService>>,
     /// By volume, for those that a directory of a project has seeded.
     pub seeds: PersistentMap<String, SeedManifest>,
+    /// By stack. See [`shares`].
+    pub quotas: PersistentMap<String, std::collections::BTreeMap<Resource, u64>>,
+    /// The smallest `limits.memory_bytes` that a manager has reported. Derived, and not stored here.
+    pub memory_budget: Option<u64>,
     /// Secrets, by name. Ciphertext only.
     pub secrets: PersistentMap<String, secret::Secret>,
     pub balancer: Option<Arc<worker_protocol::balancer::Balancer>>,

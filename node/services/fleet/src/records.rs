@@ -24,9 +24,10 @@ const FLOATING_IP: u8 = 0x76;
 const STORAGE: u8 = 0x77;
 const ACME: u8 = 0x7c;
 const SWITCHES: u8 = 0x7d;
-/// A number and a name. The number is that of a release, or one of the two below.
+/// A number and a name. The number is that of a release, or one of the three below.
 const STACK: u8 = 0x7f;
 const STACK_RECORD: u64 = 0;
+const QUOTAS: u64 = u64::MAX - 1;
 /// The name is that of a volume.
 const SEED: u64 = u64::MAX;
 
@@ -53,6 +54,7 @@ pub enum Key {
     Stack(String),
     Release(String, u64),
     Seed(String),
+    Quotas(String),
 }
 
 /// An object of the scheduler with the status that the scheduler does not need.
@@ -142,6 +144,7 @@ impl Fleet {
         let name = String::from_utf8(record.key[9..].to_vec()).map_err(|_| record.unknown_key())?;
         match record.id() {
             STACK_RECORD => _ = self.stacks.insert(name, record.read()?),
+            QUOTAS => _ = self.quotas.insert(name, record.read()?),
             SEED => _ = self.seeds.insert(name, record.read()?),
             number => _ = self.releases.insert((name, number), record.read()?),
         }
@@ -214,6 +217,10 @@ impl Fleet {
                 Key::Release(name, number) => (
                     key(STACK, &[*number], name.as_bytes()),
                     self.releases.get(&(name.clone(), *number)).map(write),
+                ),
+                Key::Quotas(name) => (
+                    key(STACK, &[QUOTAS], name.as_bytes()),
+                    self.quotas.get(name).map(write),
                 ),
                 Key::Seed(name) => (
                     key(STACK, &[SEED], name.as_bytes()),

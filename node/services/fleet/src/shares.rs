@@ -2,37 +2,50 @@
 //!
 //! **A stack may hold as much as stays free.** So one stack gets at most half, two get a third
 //! each, and a newcomer always finds room (the dynamic threshold of Choudhury and Hahne, 1998).
-//! What has no stack belongs to the admin, and may fill the limit.
+//! What has no stack belongs to the admin, and may fill the limit. An admin's quota replaces the
+//! share of a stack.
 //!
 //! Only growth is refused. A stack that is over its share keeps running, and can always shrink.
 
 use crate::Fleet;
+use crate::records::Key;
 use base::error::Refusal;
 use base::feature_level;
-use base::records::{EntryContext, Refused, refuse};
+use base::records::{CommandResult, EntryContext, Event, Refused, refuse};
 use scheduler::model::Volume;
 use service::Spec;
 use service::share::{Resource, Usage};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The limit for services with the smallest budget that the configuration allows.
+const SERVICE_BYTES_MIN: u64 = 16 << 20;
+
 /// How much each stack holds of one resource. The key `None` stands for objects without a stack.
 pub struct Holdings<'a> {
     resource: Resource,
     amounts: BTreeMap<Option<&'a str>, u64>,
+    fleet: &'a Fleet,
 }
 
 impl<'a> Holdings<'a> {
     pub fn usage(&self, stack: Option<&str>) -> Usage {
         let used = self.amounts.get(&stack).copied().unwrap_or(0);
         let others = self.amounts.values().sum::<u64>() - used;
-        self.resource.usage(used, others, stack.is_some())
+        self.usage_beside(stack, used, others)
+    }
+
+    fn usage_beside(&self, stack: Option<&str>, used: u64, others: u64) -> Usage {
+        let quota = stack.and_then(|stack| self.fleet.quota(stack, self.resource));
+        let limit = self.fleet.limit(self.resource);
+        let usage = self.resource.usage(limit, used, others, stack.is_some());
+        usage.with_quota(quota, others)
     }
 
     /// The stacks that hold anything, with their usage.
     pub fn stacks(&self) -> impl Iterator<Item = (&'a str, Usage)> {
         let total: u64 = self.amounts.values().sum();
         self.amounts.iter().filter_map(move |(stack, used)| {
-            Some(((*stack)?, self.resource.usage(*used, total - used, true)))
+            Some(((*stack)?, self.usage_beside(*stack, *used, total - used)))
         })
     }
 }
@@ -87,8 +100,83 @@ impl Fleet {
                     add(Some(name.as_str()), stack.sizes.values().sum());
                 }
             }
+            // The fleet has none of these.
+            Resource::Partitions
+            | Resource::VolumeBytes
+            | Resource::TopicBytes
+            | Resource::KeyBytes => {}
         }
-        Holdings { resource, amounts }
+        Holdings {
+            resource,
+            amounts,
+            fleet: self,
+        }
+    }
+
+    /// For the whole cluster. Services may take half as much memory as the clients of a manager.
+    pub fn limit(&self, resource: Resource) -> u64 {
+        match (resource, self.memory_budget) {
+            (Resource::ServiceMemory, Some(budget)) => {
+                (budget / 2).clamp(SERVICE_BYTES_MIN, resource.limit())
+            }
+            _ => resource.limit(),
+        }
+    }
+
+    pub fn quota(&self, stack: &str, resource: Resource) -> Option<u64> {
+        self.quotas.get(stack)?.get(&resource).copied()
+    }
+
+    /// Sets the quotas in `changes`, and removes those that are `None` there. They do not depend
+    /// on the stack's existence: its key could otherwise shed them with `stack rm`.
+    pub(crate) fn set_quotas(
+        &mut self,
+        stack: &str,
+        changes: &BTreeMap<Resource, Option<u64>>,
+        at: EntryContext,
+    ) -> Result<CommandResult, Refused> {
+        service::check::name("stack", stack).or_else(|why| refuse(Refusal::Invalid, why))?;
+        let mut quotas = self.quotas.get(stack).cloned().unwrap_or_default();
+        if quotas.is_empty() && self.quotas.len() >= crate::NAMES_MAX {
+            let message = format!("{} stacks have quotas: remove some", crate::NAMES_MAX);
+            return refuse(Refusal::Conflict, message);
+        }
+        for (resource, quota) in changes {
+            match quota {
+                Some(quota) => quotas.insert(*resource, *quota),
+                None => quotas.remove(resource),
+            };
+        }
+
+        let amounts = quotas
+            .iter()
+            .map(|(resource, quota)| resource.describe(*quota));
+        let message = match Vec::from_iter(amounts).join(", ") {
+            amounts if amounts.is_empty() => format!("stack {stack} has no quotas"),
+            amounts => format!("stack {stack} may have {amounts}"),
+        };
+        self.changes.emit(Event::new("stack.quotas", message, at));
+        self.changes.mark(Key::Quotas(stack.to_owned()));
+        if quotas.is_empty() {
+            self.quotas.remove(stack);
+        } else {
+            self.quotas.insert(stack.to_owned(), quotas);
+        }
+
+        if changes.contains_key(&Resource::VolumeBytes) {
+            for worker in Vec::from_iter(self.view.storage.keys().copied()) {
+                self.assignments_changed(worker, at);
+            }
+        }
+        Ok(CommandResult::Nothing)
+    }
+
+    /// The built-in service whose keys or topics begin with `prefix`.
+    pub fn builtin_service(&self, prefix: &str) -> Option<&Spec> {
+        let mut parts = prefix.split(['/', '.']).skip(1);
+        let (stack, name) = (parts.next()?, parts.next()?);
+        let spec = &*self.service(&format!("{stack}-{name}"))?.current.spec;
+        (spec.builtin_prefix()? == prefix).then_some(spec)
     }
 
     /// Refuses `added` more of `resource` if that would exceed the share of `stack`.
@@ -106,18 +194,8 @@ impl Fleet {
         };
 
         let usage = self.holdings(resource).usage(Some(stack));
-        let wanted = usage.used.saturating_add(added);
-        if wanted <= usage.share {
-            return Ok(());
-        }
-
-        let message = format!(
-            "stack {stack} would have {}, and its share of the cluster's limit is {}: {}",
-            resource.describe(wanted),
-            resource.format(usage.share),
-            resource.remedy()
-        );
-        refuse(Refusal::Conflict, message)
+        let checked = usage.check(stack, added);
+        checked.or_else(|message| refuse(Refusal::Conflict, message))
     }
 
     /// Refuses a new or changed service whose ports or volumes exceed the share of its stack.

@@ -199,10 +199,6 @@ impl<'a> Requirements<'a> {
         }
     }
 
-    pub(super) fn clear_constraints(&mut self) {
-        self.constraints = Ok(Vec::new());
-    }
-
     pub fn has_volumes(&self) -> bool {
         !self.volumes.is_empty()
     }
@@ -362,6 +358,16 @@ impl<'a> Requirements<'a> {
         }
         self.has_capacity(view, usage, worker)
     }
+}
+
+/// Whether the data of a service with these constraints may be stored on `worker`. Its platform
+/// matters only for running the service.
+pub fn may_store<'a>(worker: &Worker, constraints: impl IntoIterator<Item = &'a String>) -> bool {
+    constraints.into_iter().all(|text| {
+        Constraint::parse(text).is_ok_and(|rule| {
+            rule.is_about_platform() || rule.holds(&worker.name, &worker.platform, &worker.labels)
+        })
+    })
 }
 
 fn parse_constraint(text: &str) -> Result<(Constraint, String), String> {

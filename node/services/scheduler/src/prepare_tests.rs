@@ -241,19 +241,20 @@ fn a_shutdown_does_not_wait_for_tasks_that_cannot_move() {
 }
 
 #[test]
-fn an_uploaded_image_keeps_three_copies_without_tasks_or_matching_workers() {
+fn an_uploaded_image_keeps_three_copies_without_tasks_on_workers_that_may_run_it() {
     let mut world = running(6, spec("web", 0));
     world.revise(SERVICE, |spec| {
         spec.image = Some(format!("seaworthy.local/s/web@sha256:{}", "0".repeat(64)));
-        spec.placement.constraints = vec!["node.name == w5".to_owned()];
+        spec.placement.constraints = vec!["node.name != w1".to_owned()];
     });
     world.run(1_000);
     let first = standbys(&world, 2);
-    assert_eq!((first.len(), first[0]), (3, WorkerId(5)));
+    assert!(first.len() == 3 && !first.contains(&WorkerId(1)));
     world.cut(first[0], false);
     world.run(35_000);
     let second = standbys(&world, 2);
     assert_eq!((second.len(), &second[..2]), (3, &first[1..]));
+    assert!(!second.contains(&WorkerId(1)));
 
     world.readiness = Some(Readiness::Failed("the disk is full".to_owned()));
     for id in &second {

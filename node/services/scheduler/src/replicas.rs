@@ -38,7 +38,11 @@ pub struct ReplicaSet {
     pub generation: u64,
     /// The workers that should have a replica.
     pub wanted: BTreeSet<WorkerId>,
-    /// Their nodes, which the leader of the group makes its voters.
+    /// What a worker must satisfy to get a replica: the constraints of the services that mount the
+    /// volume, or of the last ones that did.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub constraints: BTreeSet<String>,
+    /// The nodes of `wanted`, which the leader of the group makes its voters.
     pub targets: BTreeSet<NodeId>,
     /// Grows with each change of `targets`.
     pub version: u64,

@@ -182,11 +182,9 @@ impl Copies<'_> {
         } else {
             COPIES
         };
-        let to_run = Requirements::new(service.id, self.spec);
-        let mut need = to_run.clone();
+        let need = Requirements::new(service.id, self.spec);
         if is_uploaded {
             count = count.max(UPLOADED_COPIES.saturating_sub(taken.len()));
-            need.clear_constraints();
         }
         let mut keys = Vec::new();
         let mut eligible: Vec<&Preparation> = Vec::new();
@@ -236,7 +234,6 @@ impl Copies<'_> {
         let replica_workers = self.replica_workers();
         others.sort_by_cached_key(|worker| {
             (
-                to_run.matches_constraints(worker).is_err(),
                 !replica_workers.contains(&worker.id),
                 !self.has_room(context, worker),
                 !holders.contains(&worker.id),

@@ -195,6 +195,17 @@ pub trait Executor: Send + Sync {
         Box::pin(async { false })
     }
 
+    /// Measures who uses the disk, and stops stacks that exceed their space. It runs as long as the
+    /// worker.
+    fn watch_disk(&self) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
+
+    /// The last result of [`Executor::watch_disk`].
+    fn disk_account(&self) -> Option<api_types::usage::DiskAccount> {
+        None
+    }
+
     /// Says so if a disk of its tasks is full.
     fn full_disk(&self) -> BoxFuture<'static, Option<String>> {
         Box::pin(async { None })

@@ -4,16 +4,12 @@
 //! ([`DiskSpace::reserve`]). Only below that does a manager on the same disk refuse writes.
 
 use crate::tree::Usage;
+use base::disk_space::Reserves;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Bounds of the default reserve. A manager accepts writes again at the lower one.
-const RESERVE_BYTES_MIN: u64 = 320 << 20;
-const RESERVE_BYTES_MAX: u64 = 2 << 30;
 const RESERVE_INODES_MAX: u64 = 1 << 16;
-/// A smaller disk cannot have both a manager with default settings and images.
-const SMALL_DISK_BYTES: u64 = 384 << 20;
 /// Disk pressure spares what was used this recently, such as the layers of an interrupted pull.
 const IDLE_MIN: Duration = Duration::from_secs(60);
 const HELD_VERSIONS_MAX: usize = 2;
@@ -55,19 +51,17 @@ pub struct DiskSpace {
     pub free: Usage,
     /// Replaces the default of [`DiskSpace::reserve`].
     pub reserve_bytes: Option<u64>,
-    /// The `storage.disk_low_bytes` of the machine's manager. Zero unless it is set.
-    pub manager_low_bytes: u64,
+    pub reserves: Reserves,
 }
 
 impl DiskSpace {
     /// The free space that pulls leave to the machine's manager, volumes and logs.
     pub fn reserve(&self) -> Usage {
-        let default = if self.total.bytes < SMALL_DISK_BYTES {
-            self.total.bytes / 20
-        } else {
-            (self.total.bytes / 10).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
-        };
-        let default = default.max(self.manager_low_bytes.saturating_mul(5) / 4);
+        let mut default = self.reserves.images_and_backups();
+        // So small a disk cannot have both a manager and images.
+        if self.total.bytes < Reserves::new(self.reserves.low_bytes).images_and_backups() {
+            default = self.total.bytes / 20;
+        }
         Usage {
             bytes: self.reserve_bytes.unwrap_or(default),
             inodes: (self.total.inodes / 20).min(RESERVE_INODES_MAX),
@@ -262,7 +256,7 @@ mod tests {
             total: bytes(1_000),
             free: bytes(free),
             reserve_bytes: Some(100),
-            manager_low_bytes: 0,
+            reserves: Reserves::new(0),
         }
     }
 
@@ -361,13 +355,14 @@ mod tests {
 
         #[test]
         fn pulls_stop_before_a_manager_refuses_writes(
-            total in SMALL_DISK_BYTES..(1_u64 << 35),
-            custom in prop::option::of(1..(1_u64 << 33)),
+            total in (512_u64 << 20)..(1 << 35),
+            manager_bytes in 0..(1_u64 << 33),
         ) {
-            let low = custom.unwrap_or(base::knobs::Knobs::default().disk_low_bytes);
-            let (total, manager_low_bytes) = (bytes(total), custom.unwrap_or(0));
-            let disk = |free| DiskSpace { total, free, reserve_bytes: None, manager_low_bytes };
-            prop_assert!(disk(bytes(low + low / 4)).shortfall(ImagePriority::Current, 1).bytes > 0);
+            let low_bytes = base::knobs::Knobs::default().disk_low_bytes;
+            let (total, reserves) = (bytes(total), Reserves { low_bytes, manager_bytes });
+            let disk = |free| DiskSpace { total, free, reserve_bytes: None, reserves };
+            let low = reserves.control_log();
+            prop_assert!(disk(bytes(low + low_bytes / 4)).shortfall(ImagePriority::Current, 1).bytes > 0);
             prop_assert!(disk(bytes(2 * low)).pressure().bytes > 0);
         }
     }

@@ -128,6 +128,7 @@ pub mod tree;
 pub use core::Worker;
 pub use running::{RunningWorker, StartError, start, start_with_mounter};
 pub use traffic::proxy_handle::ProxyHandle;
+pub use transfer::unpack_volume;
 pub use worker_protocol::config::{self, WorkerConfig};
 #[cfg(test)]
 mod tests;

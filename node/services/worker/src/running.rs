@@ -422,11 +422,13 @@ fn begin(
         processes: env.processes.clone(),
         io_thread: env.io_threads.open("volumes"),
         dir: config.data_dir,
+        low_bytes: knobs.disk_low_bytes,
     };
     let server = http_server::Server {
         history: http_server::history::History::new(env, size_limits.dir.clone()),
         snapshots: Snapshots::new(env, &tasks, size_limits.clone(), writers, mounts.clone()),
         gate,
+        mounts: mounts.clone(),
         transfers: Transfers::start(env, &tasks, size_limits.clone(), mounts.clone()),
         worker: view.clone(),
         executor: Arc::clone(&executor),
@@ -442,6 +444,7 @@ fn begin(
         restart: Arc::clone(&restart),
     };
     tasks.spawn(http_server::serve(&tasks, opening.listener, server));
+    tasks.spawn(executor.watch_disk());
     tasks.spawn(tidy(
         env.clock.clone(),
         knobs.task_log_check,

@@ -84,6 +84,7 @@ impl ClusterBroker {
             changes: Arc::new(changes),
             is_full: AtomicBool::new(false),
             is_at_quota: AtomicBool::new(false),
+            stack_space: Mutex::default(),
             store_users: Mutex::default(),
             is_reserve_near: AtomicBool::new(false),
         });

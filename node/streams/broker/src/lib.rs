@@ -66,6 +66,7 @@ mod shares;
 mod site_feed;
 mod snapshot;
 mod space;
+mod stack_space;
 mod topics;
 mod transactions;
 mod verify;

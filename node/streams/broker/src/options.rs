@@ -19,4 +19,6 @@ pub struct Options {
     pub remote: Option<Objects>,
     /// Quota for the files of all partitions on this node.
     pub bytes_max: Option<u64>,
+    /// `limits.memory_bytes` of this node.
+    pub memory_bytes: u64,
 }

@@ -196,7 +196,15 @@ impl Reconciler {
             };
             self.shared.control.propose("", &command).await?;
         }
+        let mut stacks = base::sync::lock(&self.shared.stack_space).clone();
+        let mut memory_bytes = Some(self.options.memory_bytes);
+        if status.feature_level < base::feature_level::V0_3 {
+            (stacks, memory_bytes) = Default::default();
+        }
         let details = BrokerDetails {
+            memory_bytes,
+            stack_bytes: stacks.bytes,
+            full_stacks: stacks.full,
             is_at_quota: self.shared.is_at_quota.load(Ordering::Relaxed),
             listeners: self.options.listeners.clone(),
         };

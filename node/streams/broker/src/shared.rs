@@ -48,6 +48,7 @@ pub(crate) struct Shared {
     pub(crate) is_full: AtomicBool,
     /// True while the partitions on this node are near their size quota.
     pub(crate) is_at_quota: AtomicBool,
+    pub(crate) stack_space: Mutex<crate::stack_space::StackSpace>,
     /// True while little more is free than the control group needs.
     pub(crate) is_reserve_near: AtomicBool,
     /// The managers that are known to use the same remote storage as this one. `None` if

@@ -2,7 +2,9 @@
 //! group: it stops writing at a lower limit. Also refuses them near the size quota of this manager.
 
 use crate::shared::Shared;
+use crate::stack_space::Accounts;
 use crate::{files, machine};
+use base::disk_space::Reserves;
 use base::knobs::Knobs;
 use base::types::GroupId;
 use host::Groups;
@@ -12,9 +14,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use topics::{Partition, Streams};
 
-/// Records need this much free space, as a multiple of `Knobs::disk_low_bytes`. Entries of other
-/// leaders need a little less, so that old records can still be removed.
-const LOW_BYTES_FACTOR: u64 = 2;
 /// Records are refused from this share of the quota. The rest is for those that arrive before all
 /// leaders know it.
 const QUOTA_REACHED_PERCENT: u128 = 90;
@@ -36,23 +35,37 @@ pub(crate) async fn run(
     reserve: Arc<AtomicU64>,
 ) {
     let (metrics, knobs) = (&shared.metrics, &shared.knobs);
-    let least = knobs.disk_low_bytes * LOW_BYTES_FACTOR;
+    let mut accounts = Accounts::default();
     loop {
+        accounts.measure(&shared, &thread).await;
         let dir = shared.groups.volume();
         let Ok(space) = thread.run(move || store::disk_space(&dir)).await else {
             return;
         };
+        let reserves = Reserves {
+            low_bytes: knobs.disk_low_bytes,
+            manager_bytes: shared.groups.reserved_bytes(),
+        };
+        reserve.store(
+            install_reserve(knobs, reserves.manager_bytes),
+            Ordering::Relaxed,
+        );
+        // If the space is not known, the log of the groups reports a full disk.
+        let (free, size) = (space.as_ref()).map_or((u64::MAX, 0), |space| (space.free, space.size));
+        if let Ok(space) = space {
+            accounts.update(&shared, reserves, space);
+        }
+
         // The cluster learns of each change, so there must not be many.
         let was_full = shared.is_full.load(Ordering::Relaxed);
-        let least = if was_full { least + least / 8 } else { least };
-        let reserved = shared.groups.reserved_bytes();
-        reserve.store(install_reserve(knobs, reserved), Ordering::Relaxed);
-        let least = least + reserved;
-        // If the space is not known, the log of the groups reports a full disk.
-        let free = space.map_or(u64::MAX, |space| space.free);
-        let is_full = free < least;
+        let margin = if was_full {
+            knobs.disk_low_bytes / 4
+        } else {
+            0
+        };
+        let is_full = free < reserves.stack_data(size).saturating_add(margin);
         // Compaction frees space, so it goes on for longer than producers.
-        let is_reserve_near = free < least - knobs.disk_low_bytes / 2;
+        let is_reserve_near = free < reserves.replica_logs();
         assert!(
             is_full || !is_reserve_near,
             "producers stop before compaction does"
@@ -110,10 +123,14 @@ fn is_quota_reached(was_reached: bool, used: u64, quota: u64) -> bool {
     u128::from(used) * 100 >= u128::from(quota) * percent
 }
 
-/// Whether a partition refuses records, because of the disks or the quotas of its brokers.
+/// Whether a partition refuses records, because of its brokers' disks or quotas, or its stack's.
 pub(crate) fn is_exhausted(shared: &Shared, streams: &Streams, group: GroupId) -> bool {
-    let lacks_space =
-        |partition| streams.is_full(partition) || exceeds_quota(shared, streams, partition);
+    let lacks_space = |partition| {
+        let mut without_space = streams.brokers_without_space(partition);
+        streams.is_full(partition)
+            || exceeds_quota(shared, streams, partition)
+            || without_space.any(|node| shared.control.is_connected(node))
+    };
     streams.partitions.get(&group).is_some_and(lacks_space)
 }
 

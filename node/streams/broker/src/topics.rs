@@ -29,8 +29,12 @@ impl ClusterBroker {
     /// Creates a topic with default settings because a client has asked for it.
     pub(crate) async fn create_missing(&self, user: &str, name: &str) -> Result<(), Refusal> {
         // Without retries: other topics of the same request would wait, too. The client asks again.
-        self.shared.control.view().streams().check_removed(name)?;
+        let view = self.shared.control.view();
+        view.streams().check_removed(name)?;
         check_name(name)?;
+        if view.topic_defaults(name).no_auto_create {
+            return view.streams().topic(name).map(drop);
+        }
         let creating = self.create(user, name, TopicLayout::default(), BTreeMap::new(), false);
         match creating.await {
             Err(refusal) if refusal.code == ErrorCode::TopicAlreadyExists => {
@@ -61,12 +65,17 @@ impl ClusterBroker {
             view = self.current_view().await?;
         }
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        let partitions = number(shape.partitions.unwrap_or(self.num_partitions));
+        let partitions = shape
+            .partitions
+            .map(number)
+            .or(view.topic_defaults(name).partitions);
+        let partitions = partitions.unwrap_or(number(self.num_partitions));
         let replicas = shape.replicas.map(number);
         let streams = view.streams();
         let default = streams.default_topic_replicas(self.shared.control.status().voter_count);
         let replicas = streams.effective_replicas(replicas.unwrap_or(default));
         streams.check_create(name, partitions, replicas, &settings)?;
+        self.check_share(&*view, name, partitions)?;
         Settings::read(&settings)?.check_replicas(replicas as usize)?;
         self.check_remote(&settings)?;
         if check_only {
@@ -112,6 +121,7 @@ impl ClusterBroker {
         let partitions = u32::try_from(partitions).unwrap_or(u32::MAX);
         let view = self.current_view().await?;
         view.streams().check_grow(name, partitions)?;
+        self.check_share(&*view, name, partitions)?;
         if check_only {
             return Ok(());
         }
@@ -123,6 +133,18 @@ impl ClusterBroker {
         self.administrate(user, grow).await?;
         self.wait_for_leaders(name).await;
         Ok(())
+    }
+
+    /// The state machine checks this too. Here it gets Kafka's error, and covers a dry run.
+    fn check_share(&self, view: &dyn StreamsView, name: &str, total: u32) -> Result<(), Refusal> {
+        if self.shared.control.status().feature_level < base::feature_level::V0_3 {
+            return Ok(());
+        }
+        let checked = view.check_partition_share(name, total);
+        checked.map_err(|message| Refusal {
+            code: ErrorCode::PolicyViolation,
+            message,
+        })
     }
 
     /// The brokers that new partitions should avoid.

@@ -27,6 +27,7 @@ pub use describe::{GroupInfo, GroupSummary, MemberInfo};
 pub use saved::{Change, SavedGroups};
 
 use crate::ErrorCode;
+use crate::topics::{exceeds_share, of_same_stack, stack_of};
 use bytes::Bytes;
 use consumer::TimedGroup;
 use std::collections::{BTreeMap, BTreeSet};
@@ -252,7 +253,7 @@ impl Groups {
             if !join.member_id.is_empty() {
                 return refuse(ErrorCode::UnknownMemberId);
             }
-            if self.is_full() {
+            if self.is_full_for(&join.group) {
                 return refuse(ErrorCode::CoordinatorNotAvailable);
             }
         }
@@ -276,9 +277,17 @@ impl Groups {
     }
 
     /// Changes that cannot be saved count, too: they stay after their group is gone.
-    fn is_full(&self) -> bool {
-        (self.groups.len() + self.consumers.len()).max(self.changed.len())
-            >= self.options.groups_max
+    fn is_full_for(&self, name: &str) -> bool {
+        let (count, limit) = (
+            self.groups.len() + self.consumers.len(),
+            self.options.groups_max,
+        );
+        let own = of_same_stack(&self.groups, name).zip(of_same_stack(&self.consumers, name));
+        let exceeds = own.is_some_and(|(classic, consumers)| {
+            let own = classic.map(|_| 1).chain(consumers.map(|_| 1));
+            exceeds_share(own, 1, count, limit)
+        });
+        exceeds || count.max(self.changed.len()) >= limit
     }
 
     fn new_id(&mut self, client_id: &str) -> String {
@@ -311,14 +320,21 @@ impl Groups {
             .consumers
             .iter()
             .map(|(name, group)| (name, group.state.bytes()));
-        let mut held = 0;
+        let stack = stack_of(group);
+        let (mut held, mut own) = (0, 0);
         for (name, bytes) in classic.chain(consumers) {
             if name == group && bytes - before + added > self.options.group_bytes_max {
                 return Err(ErrorCode::GroupMaxSizeReached);
             }
             held += name.len() + bytes;
+            if stack_of(name) == stack {
+                own += name.len() + bytes;
+            }
         }
-        if held - before + added > self.options.bytes_max {
+
+        let (growth, limit) = (added - before, self.options.bytes_max);
+        let exceeds = stack.is_some() && exceeds_share([own].into_iter(), growth, held, limit);
+        if exceeds || held + growth > limit {
             return Err(ErrorCode::CoordinatorNotAvailable);
         }
         Ok(())

@@ -2,6 +2,7 @@
 
 use crate::ErrorCode;
 use crate::follow::{GroupCommits, OffsetsPage};
+use crate::topics::{exceeds_share, of_same_stack};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -131,9 +132,9 @@ impl Offsets {
         }
     }
 
-    /// Refuses commits that need more memory than is left. For the leader, before it proposes
-    /// them: a command in the log must have the same result in all versions. So commands on their
-    /// way and open transactions can exceed the limit, by their own limits.
+    /// Refuses commits that need more than is left, or than a stack's share. For the leader, before
+    /// it proposes them: a command in the log must have the same result in all versions. So
+    /// commands on their way and open transactions can exceed the limit, by their own limits.
     pub fn check_bytes(&self, group: &str, commits: &[Commit]) -> Result<(), ErrorCode> {
         let known = self.get(group);
         let growth = commits.iter().map(|commit| {
@@ -143,11 +144,23 @@ impl Offsets {
         });
         let growth: usize = growth.sum();
         let name = known.map_or(OVERHEAD_BYTES + group.len(), |_| 0);
-        if growth == 0 || self.bytes + name + growth <= BYTES_MAX {
+        if growth == 0 || self.has_room(group, name + growth) {
             Ok(())
         } else {
             Err(ErrorCode::InvalidCommitOffsetSize)
         }
+    }
+
+    fn has_room(&self, group: &str, added: usize) -> bool {
+        let own = || of_same_stack(&self.groups, group);
+        let has_too_much = own().is_some_and(|own| {
+            let sizes = own.map(|(name, group)| group.bytes(name));
+            exceeds_share(sizes, added, self.bytes, BYTES_MAX)
+        });
+        let has_too_many = !self.groups.contains_key(group)
+            && own()
+                .is_some_and(|own| exceeds_share(own.map(|_| 1), 1, self.groups.len(), GROUPS_MAX));
+        self.bytes + added <= BYTES_MAX && !has_too_much && !has_too_many
     }
 
     pub(crate) fn insert(&mut self, group: &str, commits: &[Commit]) {
@@ -413,6 +426,41 @@ mod tests {
         let refused = Err(ErrorCode::InvalidCommitOffsetSize);
         assert_eq!(offsets.commit("more", &[commit("a", 0, 1)]), refused);
         assert_eq!(offsets.commit("7", &[commit("a", 0, 1)]), Ok(()));
+    }
+
+    #[test]
+    fn a_stack_leaves_half_of_the_memory_to_others() {
+        let mut commits = Vec::from_iter((0..100).map(|partition| commit("a", partition, 1)));
+        for commit in &mut commits {
+            commit.committed.metadata = "x".repeat(METADATA_BYTES_MAX);
+        }
+        let mut offsets = Offsets::default();
+        for group in (0..200).map(|number| format!("_stack.hog.kafka-{number}.readers")) {
+            if offsets.check_bytes(&group, &commits).is_ok() {
+                assert_eq!(offsets.commit(&group, &commits), Ok(()));
+            }
+        }
+
+        assert!((BYTES_MAX * 2 / 5..=BYTES_MAX / 2).contains(&offsets.bytes));
+        assert_eq!(
+            offsets.check_bytes("_stack.hog-2.kafka.a", &commits),
+            Ok(())
+        );
+    }
+
+    #[test]
+    fn a_stack_leaves_half_of_the_groups_to_others() {
+        let (mut offsets, commits) = (Offsets::default(), [commit("a", 0, 1)]);
+        let names = (0..GROUPS_MAX).map(|number| format!("_stack.hog.kafka.{number}"));
+        for group in names {
+            if offsets.check_bytes(&group, &commits).is_err() {
+                break;
+            }
+            assert_eq!(offsets.commit(&group, &commits), Ok(()));
+        }
+
+        assert_eq!(offsets.groups.len(), GROUPS_MAX / 2);
+        assert_eq!(offsets.check_bytes("_stack.shop.kafka.a", &commits), Ok(()));
     }
 
     #[test]

@@ -57,6 +57,40 @@ pub fn refuse<T>(code: ErrorCode, message: impl Into<String>) -> Result<T, Refus
     })
 }
 
+/// The prefix `_stack.STACK.SERVICE.` of a topic, group or transactional id of a built-in service.
+pub fn namespace_of(name: &str) -> Option<&str> {
+    let (end, _) = name.match_indices('.').nth(2)?;
+    name.starts_with("_stack.").then(|| &name[..=end])
+}
+
+/// The stack that owns a topic, group or transactional id.
+pub fn stack_of(name: &str) -> Option<&str> {
+    let (stack, _) = name.strip_prefix("_stack.")?.split_once('.')?;
+    Some(stack)
+}
+
+/// Whether a stack would hold more of a limit than stays free, after it has got `added`
+/// more. `own` has the amounts of its objects, and `total` the sum of everybody's.
+pub(crate) fn exceeds_share(
+    own: impl Iterator<Item = usize>,
+    added: usize,
+    total: usize,
+    limit: usize,
+) -> bool {
+    let free = limit.saturating_sub(total + added);
+    // Otherwise nobody can hold more than is free, and `own` need not be read.
+    free < total + added && own.sum::<usize>() + added > free
+}
+
+/// The entries of `map` that belong to the same stack as `name`. None if that has no stack.
+pub(crate) fn of_same_stack<'a, T>(
+    map: &'a std::collections::BTreeMap<String, T>,
+    name: &str,
+) -> Option<impl Iterator<Item = (&'a String, &'a T)> + use<'a, T>> {
+    let stack = stack_of(name)?;
+    Some(map.range(format!("_stack.{stack}.")..format!("_stack.{stack}/")))
+}
+
 /// Checks a name by Kafka's rules.
 pub fn check_name(name: &str) -> Result<(), Refusal> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);

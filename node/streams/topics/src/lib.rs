@@ -28,7 +28,7 @@ mod view;
 
 pub use cluster_types::site_topics::OFFSETS;
 pub use command::{Command, TopicRestore};
-pub use view::StreamsView;
+pub use view::{StreamsView, TopicDefaults};
 
 use base::map::PersistentMap;
 use base::records::Changes;
@@ -36,7 +36,7 @@ use base::types::{GroupId, Index, NodeId, Term};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
-use stream::topics::{Refusal, Settings, check_name, refuse};
+use stream::topics::{Refusal, Settings, check_name, refuse, stack_of};
 
 /// Maximum number of partitions of all topics.
 pub const PARTITIONS_MAX: usize = 2_000;
@@ -81,7 +81,7 @@ pub struct Broker {
     pub details: BrokerDetails,
 }
 
-/// What only brokers with optional settings report.
+/// What brokers report in addition, depending on their settings and the feature level.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrokerDetails {
     /// Whether its partitions have nearly used up `storage.stream_bytes_max`.
@@ -90,6 +90,15 @@ pub struct BrokerDetails {
     /// The addresses for clients of its named listeners, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub listeners: BTreeMap<String, String>,
+    /// The size of its replicas by stack, roughly. Other topics have the empty name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub stack_bytes: BTreeMap<String, u64>,
+    /// Those of these stacks that have used up their disk space or their quota here.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub full_stacks: BTreeSet<String>,
+    /// The memory budget of its manager. The smallest one limits the size of all services.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_bytes: Option<u64>,
 }
 
 impl Broker {
@@ -125,6 +134,9 @@ pub struct Topic {
     /// Settings that differ from the defaults.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
+    /// Those of `settings` that are the defaults of its built-in service, and change with them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub inherited: BTreeSet<String>,
     /// When it was last restored into this cluster, milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_ms: Option<u64>,
@@ -365,8 +377,40 @@ impl Streams {
         full > 0 && full * 2 >= partition.replicas.len()
     }
 
+    /// Whether the stack of a partition has used up its space on a broker with a replica. A broker
+    /// that is full for everybody counts in [`Streams::is_full`] instead.
+    pub fn is_stack_full(&self, partition: &Partition) -> bool {
+        self.brokers_without_space(partition).next().is_some()
+    }
+
+    /// The brokers that make [`Streams::is_stack_full`] true.
+    pub fn brokers_without_space(&self, partition: &Partition) -> impl Iterator<Item = NodeId> {
+        let stack = stack_of(&partition.topic).unwrap_or_default();
+        let is_full = move |node: &NodeId| {
+            let broker = self.brokers.get(node).filter(|broker| !broker.is_full);
+            broker.is_some_and(|broker| broker.details.full_stacks.contains(stack))
+        };
+        partition.replicas.iter().copied().filter(is_full)
+    }
+
+    /// The number of partitions of `stack`, and of all others. Those whose removal a broker has not
+    /// confirmed count for their stack, because too many of them block new topics.
+    pub fn partitions_of(&self, stack: &str) -> (u64, u64) {
+        let is_own = |topic: &str| stack_of(topic) == Some(stack);
+        let partitions = self.partitions.values();
+        let own = partitions
+            .filter(|partition| is_own(&partition.topic))
+            .count();
+        let removing = self.brokers.values().map(|broker| {
+            let replicas = broker.removing.iter();
+            replicas.filter(|replica| is_own(&replica.topic)).count()
+        });
+        let used = own + removing.max().unwrap_or(0);
+        (used as u64, (self.partitions.len() - own) as u64)
+    }
+
     /// The number of partitions of a topic that refuse records: because of [`Streams::is_full`],
-    /// their leader's disk, or the size quota of a replica.
+    /// their stack's space, their leader's disk, or the size quota of a replica.
     pub fn count_full(&self, topic: &str) -> u32 {
         let is_full = |partition: &&Partition| {
             let refuses = |node: &NodeId| {
@@ -374,7 +418,9 @@ impl Streams {
                     broker.details.is_at_quota || broker.is_full && *node == partition.leader
                 })
             };
-            self.is_full(partition) || partition.replicas.iter().any(refuses)
+            self.is_full(partition)
+                || self.is_stack_full(partition)
+                || partition.replicas.iter().any(refuses)
         };
         let groups = self
             .topics

@@ -6,6 +6,13 @@ use base::types::GroupId;
 use cluster_types::backup::RestoredFrom;
 use cluster_types::site::Site;
 
+/// What the built-in service of a topic says about its creation.
+#[derive(Clone, Copy, Default)]
+pub struct TopicDefaults {
+    pub partitions: Option<u32>,
+    pub no_auto_create: bool,
+}
+
 /// The state after one entry, without the subjects that streams do not know.
 pub trait StreamsView: Send + Sync {
     fn streams(&self) -> &Streams;
@@ -20,6 +27,14 @@ pub trait StreamsView: Send + Sync {
 
     /// None if the cluster was not restored.
     fn restored(&self) -> Option<RestoredFrom>;
+
+    fn topic_defaults(&self, topic: &str) -> TopicDefaults;
+
+    /// Says why the stack of `topic` cannot let it have `total` partitions.
+    fn check_partition_share(&self, topic: &str, total: u32) -> Result<(), String>;
+
+    /// The most bytes that the topics of a stack may have on one broker.
+    fn topic_quota(&self, stack: &str) -> Option<u64>;
 
     /// The site, if it shares this partition with its peer.
     fn site_of(&self, group: GroupId) -> Option<&Site> {

@@ -10,7 +10,7 @@
 //! I/O. No process ever takes a mount over, because it would lack the unflushed writes.
 //!
 //! Reading order: `process`, the device process; `fuse`; `filesystem`; `guard`, its companion;
-//! `protocol` and `handle`, the worker's side; `daemon`, how processes are found again.
+//! `protocol`, `handle` and `space`, the worker's side; `daemon`, how processes are found again.
 //!
 //! The simulator does not link this crate. `ci/real/power-cuts` tests it.
 #![expect(
@@ -26,6 +26,7 @@ mod guard;
 mod handle;
 mod process;
 mod protocol;
+mod space;
 
 pub use daemon::{Daemon, DaemonLock, prepare_process};
 pub use filesystem::{missing_prerequisite, mount_image, unmount};
@@ -33,3 +34,4 @@ pub use guard::{RUN_GUARD, run_guard};
 pub use handle::DeviceHandle;
 pub use process::{RUN_DEVICE, run_device};
 pub use protocol::{DeviceOptions, Paths, State, States};
+pub use space::limit_space;

@@ -1,6 +1,7 @@
 //! What the tasks of a storage process share.
 
 use crate::devices::Devices;
+use crate::space::Space;
 use base::knobs::Knobs;
 use base::sync::lock;
 use base::types::{GroupId, Incarnation, Index, NodeId, Term};
@@ -11,7 +12,7 @@ use host::groups::{GroupRequest, GroupRoles};
 use raft::eraftpb::Message;
 use rt::{Env, Instant, IoThread, TaskGroup};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::{mpsc, watch};
@@ -25,9 +26,13 @@ pub(crate) struct Context {
     pub tasks: TaskGroup,
     pub me: NodeId,
     pub dir: PathBuf,
+    pub worker_dir: PathBuf,
     pub groups: Groups,
     pub transport: Transport,
     pub devices: Devices,
+    pub space: Space,
+    /// Measures the disk, also while the other threads are busy.
+    pub space_thread: IoThread,
     /// For the reads of devices and peers.
     pub read_thread: IoThread,
     /// For resyncs, the scrub and copies of images.
@@ -71,6 +76,7 @@ pub(crate) enum Service {
     Device,
     Store,
     Monitor,
+    Space,
 }
 
 /// A running replica.
@@ -103,7 +109,12 @@ pub(crate) struct Offer {
 }
 
 impl Context {
-    pub(crate) fn new(shared: &host::Shared, me: NodeId, address: String) -> (Arc<Self>, Queues) {
+    pub(crate) fn new(
+        shared: &host::Shared,
+        me: NodeId,
+        address: String,
+        worker_dir: &Path,
+    ) -> (Arc<Self>, Queues) {
         let (groups, requests) = Groups::new(shared);
         let (release, released) = mpsc::channel(RELEASED_OFFERS_MAX);
         let context = Context {
@@ -116,6 +127,9 @@ impl Context {
             groups,
             transport: shared.transport.clone(),
             devices: Devices::default(),
+            space: Space::default(),
+            space_thread: shared.env.io_threads.open("volume space"),
+            worker_dir: worker_dir.to_owned(),
             read_thread: shared.env.io_threads.open("volume reads"),
             copy_thread: shared.env.io_threads.open("volume copies"),
             scrub_turn: tokio::sync::Mutex::default(),

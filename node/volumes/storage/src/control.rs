@@ -4,7 +4,7 @@
 //! time. A caller that gives up a request must drop the stream.
 
 use crate::context::Context;
-use crate::images;
+use crate::{images, space};
 use base::error::{Code, Error};
 use base::types::GroupId;
 use cluster_types::storage::{DesiredState, StorageReport};
@@ -23,6 +23,7 @@ const FRAME_BYTES_MAX: usize = 16 << 20;
 pub(crate) enum Request {
     Sync(Option<DesiredState>),
     CopyImages(Vec<GroupId>),
+    Space { group: GroupId, used_bytes: u64 },
     Stop,
 }
 
@@ -38,6 +39,16 @@ pub async fn sync(
 /// `groups`. The files are deleted when the stream is closed, or by its next copy.
 pub async fn copy_images(stream: &mut Stream, groups: &[GroupId]) -> Result<Vec<PathBuf>, Error> {
     call(stream, &Request::CopyImages(groups.to_vec())).await
+}
+
+/// Reports the used space of a mounted volume, and returns how many more bytes it may hold. None
+/// if no replica has responded.
+pub async fn available_space(
+    stream: &mut Stream,
+    group: GroupId,
+    used_bytes: u64,
+) -> Result<Option<u64>, Error> {
+    call(stream, &Request::Space { group, used_bytes }).await
 }
 
 /// Begins a graceful stop.
@@ -83,6 +94,10 @@ async fn handle(context: &Arc<Context>, stream: &mut Stream) -> io::Result<()> {
                 };
                 let paths = copied.map(|copied| kept.insert(copied).paths.clone());
                 respond(stream, paths).await?;
+            }
+            Request::Space { group, used_bytes } => {
+                let available = space::available(context, group, used_bytes).await;
+                respond(stream, Ok(available)).await?;
             }
             Request::Stop => {
                 context.stop();

@@ -144,6 +144,8 @@ async fn propose_writes(
         }
         let response = if context.devices.is_held(group) {
             retry(id, "starting a volume copy")
+        } else if context.space.is_overdrawn(group) {
+            retry(id, "the stack has exceeded its disk space")
         } else {
             propose(context, id, group, command)
         };

@@ -54,16 +54,14 @@ pub(crate) async fn copy(context: &Context, groups: &[GroupId]) -> Result<Images
         let name = format!("{group}-{}-{number}", clock.wall_ms());
         images.paths.push(dir.join(name));
     }
-    // A copy must never make the log refuse writes.
-    let reserve = context.knobs.disk_low_bytes * 2;
-    check_space(context, reserve + bytes).await?;
+    check_space(context, bytes).await?;
     let created = context.copy_thread.run(move || fs::create_dir_all(dir));
     created.await.map_err(internal)?.map_err(internal)?;
     let begun = clock.timeout(HOLD_MAX, begin(context, groups, &replicas, &images.paths));
     let late = |_| internal("the replica on this machine is behind, or has no quorum");
     let copies = begun.await.map_err(late)??;
     for (replica, copy) in replicas.into_iter().zip(copies) {
-        complete(context, &replica, copy, reserve).await?;
+        complete(context, &replica, copy).await?;
     }
     Ok(images)
 }
@@ -91,15 +89,10 @@ async fn begin(
     Ok(copies)
 }
 
-async fn complete(
-    context: &Context,
-    replica: &Replica,
-    copy: ImageCopy,
-    reserve: u64,
-) -> Result<(), Error> {
+async fn complete(context: &Context, replica: &Replica, copy: ImageCopy) -> Result<(), Error> {
     let mut repaired = None;
     loop {
-        check_space(context, reserve).await?;
+        check_space(context, 0).await?;
         let shared = copy.clone();
         match with_machine(context, replica, move |machine| shared.step(machine)).await? {
             CopyStep::Copied => {}

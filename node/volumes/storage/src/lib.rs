@@ -6,7 +6,8 @@
 //! Reading order: [`run`], here; `directory`, its identity and saved state; `context`, what its
 //! tasks share; `event_loop`; `peers`, requests between processes; [`control`], requests of the
 //! worker; `reconciler`, which opens and deletes replicas; `monitor`, their members and reports;
-//! `outages`; `devices`; `resync` and `scrub`; `images`, for backups; [`offline`].
+//! `outages`; `devices`; `space`, how much a volume may hold; `resync` and `scrub`; `images`, for
+//! backups; [`offline`].
 
 mod context;
 pub mod control;
@@ -21,6 +22,7 @@ mod peers;
 mod reconciler;
 mod resync;
 mod scrub;
+mod space;
 #[cfg(test)]
 mod tests;
 
@@ -54,7 +56,7 @@ pub struct Setup {
     /// The name of the worker.
     pub name: String,
     pub dir: PathBuf,
-    /// Where the worker keeps its certificate, if it has one.
+    /// The worker's directory, where it keeps its certificate if it has one.
     pub credentials_dir: PathBuf,
     pub peers: Box<dyn Listener>,
     /// Callers on this listener and the next are trusted: only the owner may reach them.
@@ -109,7 +111,7 @@ pub async fn run(
         metrics: telemetry::Metrics::new(),
         describe_group: Arc::new(|_| None),
     });
-    let (context, queues) = Context::new(&shared, identity.id, address);
+    let (context, queues) = Context::new(&shared, identity.id, address, &setup.credentials_dir);
     let reconciler = Reconciler::new(
         &context,
         access,

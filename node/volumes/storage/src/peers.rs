@@ -5,7 +5,7 @@
 //! a cut link costs one short pause, and the usual write is not forwarded at all.
 
 use crate::context::{Context, Service};
-use crate::{devices, monitor, resync};
+use crate::{devices, monitor, resync, space};
 use base::error::{Code, Error};
 use base::sync::lock;
 use base::types::{ClusterId, GroupId, Incarnation, NodeId};
@@ -29,6 +29,7 @@ const SENDER_MAY_LEAD: u8 = 2;
 const DEVICE: u8 = 4;
 const STORE: u8 = 5;
 const MONITOR: u8 = 6;
+const SPACE: u8 = 7;
 
 /// How long leadership stays after a local proposal or an attempted transfer. It is longer than
 /// the interval of renewals, so that a fenced writer cannot draw it away from its successor.
@@ -160,6 +161,7 @@ impl Context {
             Service::Device => DEVICE,
             Service::Store => STORE,
             Service::Monitor => MONITOR,
+            Service::Space => SPACE,
         };
         self.send(to, group, kind, request)
     }
@@ -219,6 +221,7 @@ pub(crate) fn on_request(
         Ok(DEVICE) => Box::pin(devices::on_peer_request(context, from, group, request)),
         Ok(STORE) => Box::pin(resync::on_peer_request(context, from, group, request)),
         Ok(MONITOR) => Box::pin(monitor::on_peer_request(context, from, group, request)),
+        Ok(SPACE) => Box::pin(space::on_peer_request(context, group, request)),
         _ => refuse(
             Code::InvalidArgument,
             "this version does not support the request",

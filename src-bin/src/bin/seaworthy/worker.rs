@@ -38,7 +38,6 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
         network: run.network,
         runtime: run.runtime,
         disk_reserve_bytes: run.disk_reserve_bytes,
-        manager_low_bytes: crate::machine::manager_low_bytes(&run.config.data_dir).unwrap_or(0),
         registry_credentials: run.registry_credentials,
         image_bytes_max: run.image_bytes_max,
         secrets_dir: run.secrets_dir,
@@ -126,7 +125,6 @@ pub(crate) struct ExecutorOptions {
     /// Maximum size of an unpacked image, bytes.
     pub(crate) image_bytes_max: u64,
     pub(crate) disk_reserve_bytes: Option<u64>,
-    pub(crate) manager_low_bytes: u64,
     /// Directory for the secrets of tasks.
     pub(crate) secrets_dir: PathBuf,
     /// Whether tasks and proxy end with this process, however it ends.
@@ -142,7 +140,6 @@ impl Default for ExecutorOptions {
             runtime: None,
             registry_credentials: None,
             disk_reserve_bytes: None,
-            manager_low_bytes: 0,
             image_bytes_max: worker::container::IMAGE_BYTES_MAX,
             secrets_dir: worker::files::secret_files::BASE.into(),
             ends_with_program: false,
@@ -200,7 +197,7 @@ pub(crate) async fn start(
             // This path stays valid when an upgrade replaces the file.
             let shim = format!("/proc/{}/exe", std::process::id());
             let executor = ContainerExecutor::new(&env, process, containers).with_shim(shim);
-            Arc::new(executor.with_disk_reserve(means.disk_reserve_bytes, means.manager_low_bytes))
+            Arc::new(executor.with_disk_reserve(means.disk_reserve_bytes))
         }
     };
     let proxy: Arc<dyn ProxyHandle> = Arc::new(proxy);

@@ -7,12 +7,14 @@ use base::types::{Index, LeaseId, NodeId, Revision, Term};
 use base::view::View;
 use bytes::Bytes;
 use host::datadir::level;
+use kv::namespace::Namespace;
 use prost::Message;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry};
 use replica::state_machine::{Applied, AppliedEntry, Committed, SnapshotTarget, StateMachine};
 use rt::{IoThread, IoThreads};
 use state::command::{Command, Done, Op, Outcome};
 use state::{Batch, ClusterState, ConfEntry};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +41,9 @@ pub(crate) struct Changes {
     pub revision: Revision,
     pub history: History,
     pub key_count: u64,
+    pub has_namespaces: bool,
+    /// Set after [`Question::Namespaces`], and after one of them was compacted.
+    pub namespaces: Option<BTreeMap<String, Namespace>>,
     /// Size of the state on disk, bytes.
     pub store_bytes: u64,
     /// Id of the next new member.
@@ -55,6 +60,8 @@ pub(crate) struct Changes {
 pub(crate) enum Question {
     /// All leases: this node has become the leader.
     Leases,
+    /// The sizes of the keys of built-in services.
+    Namespaces,
     /// Position, revision, members and cluster state: the node has started.
     Everything,
     /// What a crash would leave of the state, so that the log can become shorter.
@@ -376,6 +383,9 @@ impl ControlState {
         if conf_changed || members_changed {
             applied.changes.members = Some(state::members(batch.view())?);
         }
+        if batch.has_compacted_namespace() {
+            applied.changes.namespaces = Some(kv::namespace::namespaces(batch.view())?);
+        }
         self.add_meta(batch.meta(), &mut applied.changes)?;
         add_position(batch.position(), &mut applied);
         let changed = batch.changed_cluster();
@@ -431,6 +441,11 @@ impl ControlState {
                 applied.changes.leases = all_leases(self.store_or_error()?)?;
                 self.finish(false, applied)
             }
+            Question::Namespaces => {
+                let namespaces = kv::namespace::namespaces(self.store_or_error()?)?;
+                applied.changes.namespaces = Some(namespaces);
+                self.finish(false, applied)
+            }
             // Part of every answer.
             Question::Durable => self.finish(false, applied),
             Question::Flush => {
@@ -473,11 +488,12 @@ impl ControlState {
         changes.history = History {
             compacted: Revision(meta.compacted),
             from: Revision(kv::record::history_from(meta.compacted, meta.kept_revision)),
-            bytes: meta.history_bytes,
+            bytes: (meta.history_bytes).saturating_sub(meta.namespaces_history_bytes),
             has_compacted,
             is_sweeping: has_compacted && meta.sweep_sub > 0,
         };
         changes.key_count = meta.keys;
+        changes.has_namespaces = meta.namespace_count > 0;
         changes.is_passive = Some(meta.is_passive());
         changes.next_member_id = meta.next_node_id;
         (changes.feature_level, changes.conf_index) = (meta.level(), meta.conf_index);

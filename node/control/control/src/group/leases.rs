@@ -7,9 +7,11 @@
 
 use super::control_state::LeaseChange;
 use base::error::{Code, Error};
-use base::types::{Index, LeaseId};
+use base::types::{Index, LeaseId, ServiceId};
+use fleet::Fleet;
 use kv::command::ExpiredLease;
 use rt::Instant;
+use service::builtin::service_of_lease;
 use state::command::{Command, Op};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,6 +36,8 @@ struct Timer {
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     timers: BTreeMap<LeaseId, Timer>,
+    /// How many of them each built-in service has, by its id.
+    counts: BTreeMap<ServiceId, usize>,
     /// Leases whose expiry this node has proposed and not applied, with the index of that entry.
     /// Unlike [`Timer::proposed`], this survives when the timers are loaded again.
     expiring: BTreeMap<LeaseId, Index>,
@@ -44,18 +48,40 @@ pub(super) struct Leases {
 }
 
 impl Leases {
-    /// Refuses the grant of a lease at the limit.
-    pub(super) fn check_room(&self, command: &Command) -> Result<(), Error> {
-        if self.timers.len() < LEASES_MAX || !matches!(command.op, Some(Op::LeaseGrant(_))) {
+    /// Refuses the grant of a lease at the limit, or beyond the share of a stack.
+    pub(super) fn check_room(&self, command: &Command, fleet: &Fleet) -> Result<(), Error> {
+        let Some(Op::LeaseGrant(grant)) = &command.op else {
             return Ok(());
-        }
-        let message = format!("the cluster has {LEASES_MAX} leases, the maximum");
+        };
+        let free = LEASES_MAX.saturating_sub(self.timers.len());
+        let message = if free == 0 {
+            format!("the cluster has {LEASES_MAX} leases, the maximum")
+        } else if free <= LEASES_MAX / 2 && self.of_same_stack(grant.id, fleet) >= free {
+            format!("the stack has used up its share of the cluster's {LEASES_MAX} leases")
+        } else {
+            return Ok(());
+        };
         Err(Error::new(Code::Overloaded, message).hint("revoke leases, or wait until some expire"))
+    }
+
+    /// The number of leases of the stack that would own the lease `id`.
+    fn of_same_stack(&self, id: u64, fleet: &Fleet) -> usize {
+        let stack_of = |service: ServiceId| {
+            let service = fleet.view.services.get(&service)?;
+            service.current.spec.stack.as_deref()
+        };
+        let Some(stack) = service_of_lease(id).map(stack_of) else {
+            return 0;
+        };
+        let counts = self.counts.iter();
+        let own = counts.filter(|(service, _)| stack_of(**service) == stack);
+        own.map(|(_, count)| count).sum()
     }
 
     /// Removes all timers. They are loaded again if `must_load`.
     pub(super) fn reset(&mut self, must_load: bool) {
         self.timers.clear();
+        self.counts.clear();
         self.must_load = must_load;
     }
 
@@ -63,20 +89,31 @@ impl Leases {
     pub(super) fn update(&mut self, changes: &[LeaseChange], is_all: bool, now: Instant) {
         if is_all {
             self.timers.clear();
+            self.counts.clear();
         }
         for change in changes {
             match change.alive {
                 Some(lease) => self.set(change.id, lease.ttl, lease.renewals, now),
-                None => {
-                    self.timers.remove(&change.id);
-                }
+                None => self.remove(change.id),
             }
+        }
+    }
+
+    fn remove(&mut self, id: LeaseId) {
+        if self.timers.remove(&id).is_some()
+            && let Some(service) = service_of_lease(id.0)
+            && let Some(count) = self.counts.remove(&service).filter(|count| *count > 1)
+        {
+            self.counts.insert(service, count - 1);
         }
     }
 
     /// Sets the timer of a lease that was granted, renewed or loaded after a change of leader: it
     /// gets its full time from `now`.
     fn set(&mut self, id: LeaseId, ttl: Duration, renewals: u64, now: Instant) {
+        if let Some(service) = service_of_lease(id.0).filter(|_| !self.timers.contains_key(&id)) {
+            *self.counts.entry(service).or_default() += 1;
+        }
         self.timers.insert(
             id,
             Timer {
@@ -146,6 +183,25 @@ mod tests {
 
     fn at(ms: u64) -> Instant {
         Instant(Duration::from_millis(ms))
+    }
+
+    #[test]
+    fn a_built_in_service_leaves_half_of_the_leases_to_others() {
+        let (mut leases, fleet) = (Leases::default(), Fleet::default());
+        let grant = |id| Command {
+            op: Some(Op::LeaseGrant(kv::command::LeaseGrant { ttl_ms: 1, id })),
+            ..Command::default()
+        };
+        let mut id = service::builtin::lease_base(ServiceId(7));
+        while leases.check_room(&grant(id + 1), &fleet).is_ok() {
+            id += 1;
+            leases.set(LeaseId(id), Duration::from_secs(1), 0, at(0));
+        }
+        assert_eq!(leases.timers.len(), LEASES_MAX / 2);
+        assert!(leases.check_room(&grant(0), &fleet).is_ok());
+
+        leases.remove(LeaseId(id));
+        assert!(leases.check_room(&grant(id), &fleet).is_ok());
     }
 
     #[test]

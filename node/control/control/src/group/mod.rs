@@ -3,7 +3,8 @@
 //!
 //! Reading order: [`Control`], here; `control_state`, the state machine; `requests` with
 //! `bundles` and `responder`; `reads` and `long_reads`; `members` with `demotion` and `removal`;
-//! `leases` with `renewals`; `periodic` with `retention`; `feature_level`; `status`; `repair`.
+//! `leases` with `renewals`; `periodic` with `retention` and `namespaces`; `feature_level`;
+//! `status`; `repair`.
 
 mod bundles;
 pub mod control_state;
@@ -12,6 +13,7 @@ mod feature_level;
 mod leases;
 mod long_reads;
 mod members;
+mod namespaces;
 mod periodic;
 mod reads;
 mod removal;
@@ -93,6 +95,7 @@ pub(crate) struct Control {
     /// Revision of the applied state.
     revision: Revision,
     retention: retention::Retention,
+    namespaces: namespaces::Namespaces,
     level: FeatureLevel,
     timestamp_base: TimestampBase,
     /// True until this node has applied what it knew to be committed when it started.
@@ -125,6 +128,7 @@ impl Control {
             verifier: repair::Verifier::new(),
             revision: Revision(0),
             retention: retention::Retention::default(),
+            namespaces: namespaces::Namespaces::default(),
             renewals: BTreeMap::new(),
             level: FeatureLevel::new(),
             timestamp_base: TimestampBase {
@@ -250,9 +254,15 @@ impl Control {
     }
 
     /// Handles changes of the applied state.
-    fn on_changes(&mut self, host: &mut Host, changes: Changes) {
+    fn on_changes(&mut self, host: &mut Host, mut changes: Changes) {
         self.revision = changes.revision;
         self.retention.history = changes.history;
+        self.namespaces.exist = changes.has_namespaces;
+        if let Some(stored) = changes.namespaces.take() {
+            let (cluster, disk) = (self.shared.cluster.cluster(), host.disk.size_and_spare);
+            let knobs = &host.shared.knobs;
+            self.namespaces.update(stored, disk, &cluster.fleet, knobs);
+        }
         self.status.key_count = changes.key_count;
         self.status.store_bytes = changes.store_bytes;
         self.members.next_id = changes.next_member_id;

@@ -24,6 +24,7 @@ impl Control {
         self.retry_pending(host, now);
         self.expire_leases(host, now);
         self.compact_history(host, now);
+        self.check_namespaces(host, now);
         if let Some(reason) = self.yield_reason(host, now) {
             self.step(host, Input::YieldLeadership { reason });
         }
@@ -71,6 +72,35 @@ impl Control {
             ..Command::default()
         };
         // Raft may refuse it: the next run tries again.
+        self.propose_own_command(host, command);
+        self.retention.proposed = self.raft().last_index();
+    }
+
+    /// Measures the keys of built-in services, and compacts those with too much history.
+    fn check_namespaces(&mut self, host: &mut Host, now: Instant) {
+        let knobs = &host.shared.knobs;
+        if self.namespaces.is_check_due(now, knobs) {
+            self.ask(Question::Namespaces);
+        }
+
+        let compacted = self.retention.history.compacted;
+        let Some(compact) = self.namespaces.due(self.revision.0, compacted.0, knobs) else {
+            return;
+        };
+        let site = self.shared.cluster.cluster().site.clone();
+        let follows = site.as_ref().is_some_and(|site| site.state.role.follows());
+        if self.raft().role() != Role::Leader
+            || self.group.replica.applied().0 < self.retention.proposed
+            || host.disk.read_only && !host.has_reserve_space(CONTROL_GROUP)
+            || self.leases.is_paused && !follows && compact.revision != 0
+        {
+            return;
+        }
+        let command = Command {
+            op: Some(Op::CompactNamespace(compact)),
+            site_lease_epoch: site.map_or(0, |site| site.state.epoch),
+            ..Command::default()
+        };
         self.propose_own_command(host, command);
         self.retention.proposed = self.raft().last_index();
     }

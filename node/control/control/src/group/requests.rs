@@ -488,6 +488,12 @@ impl Control {
             );
             return responder.fail(error);
         }
+        if let Some(op) = &command.op
+            && self.level.current >= base::feature_level::V0_3
+        {
+            let fleet = &self.shared.cluster.cluster().fleet;
+            command.limits = self.namespaces.limits_for(op, fleet, &host.shared.knobs);
+        }
         if !is_readable(&command) {
             let error = Error::new(
                 Code::InvalidArgument,
@@ -501,7 +507,7 @@ impl Control {
         if self.renew(host, &command).is_some() {
             return self.confirm_renewal(host, command, responder, deadline);
         }
-        let checked = self.leases.check_room(&command);
+        let checked = (self.leases).check_room(&command, &self.shared.cluster.cluster().fleet);
         let checked = checked.and_then(|()| self.level.check(&command));
         if let Err(error) = checked.and_then(|()| self.check_raise(host, &mut command)) {
             return responder.fail(error);
@@ -676,6 +682,7 @@ fn is_allowed_when_full(command: &Command, cluster: &state::ClusterState) -> boo
         command.op,
         Some(
             Op::Compact(_)
+                | Op::CompactNamespace(_)
                 | Op::Delete(_)
                 | Op::LeaseRevoke(_)
                 | Op::LeaseKeepAlive(_)

@@ -18,7 +18,7 @@ pub(crate) struct History {
     pub compacted: Revision,
     /// The first revision that can be watched.
     pub from: Revision,
-    /// Size of the replaced and deleted versions.
+    /// Size of the replaced and deleted versions, without those that namespaces compact themselves.
     pub bytes: u64,
     /// Whether some compacted history is still stored.
     pub has_compacted: bool,

@@ -7,6 +7,7 @@ use host::Host;
 use host::limits::stall::SLOW;
 use manager_api::MemberStatus;
 use rt::Instant;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval at which the members' progress and the metrics are published: both change with every
@@ -97,6 +98,7 @@ impl Control {
                 || status.no_snapshot.as_deref() != no_snapshot
                 || status.partitions_lost.as_deref() != partitions_lost
                 || status.id != host.identity.id
+                || !Arc::ptr_eq(&status.namespaces, &self.namespaces.statuses)
                 || members
                     .as_ref()
                     .is_some_and(|members| *members != status.members);
@@ -111,6 +113,7 @@ impl Control {
             (status.revision, status.compacted_revision) =
                 (self.revision, self.retention.history.compacted);
             status.history_from = self.retention.history.from;
+            status.namespaces = Arc::clone(&self.namespaces.statuses);
             status.key_count = self.status.key_count;
             status.is_passive = self.leases.is_paused;
             status.store_bytes = self.status.store_bytes;

@@ -37,6 +37,13 @@ impl ClusterState {
         result
     }
 
+    /// Derives the memory that services may take from the budgets of the managers.
+    pub(super) fn follow_memory_budgets(&mut self) {
+        let brokers = self.streams.brokers.values();
+        let budgets = brokers.filter_map(|broker| broker.details.memory_bytes);
+        self.fleet.memory_budget = budgets.min();
+    }
+
     /// The last member named `name` was removed by the entry `index`.
     pub fn manager_removed(&mut self, name: &str, index: u64) {
         self.access.manager_removed(name);
@@ -76,6 +83,9 @@ impl ClusterState {
                 .adopts_from(registration.worker_state.identity.cluster)
         {
             self.fleet.adopt_disk(worker, at);
+        }
+        if command.changes_data() || matches!(command, fleet::Command::ReleaseStep { .. }) {
+            self.inherit_topic_settings();
         }
         Ok(result)
     }
@@ -130,6 +140,7 @@ impl ClusterState {
 
     /// Must follow each change by the entry `index`. Returns whether a record has changed.
     pub(crate) fn end_command(&mut self, index: u64) -> bool {
+        self.follow_memory_budgets();
         self.collect_events(index);
         let has_changed = self.fleet.end_command(index)
             | self.streams.changes.end_command()

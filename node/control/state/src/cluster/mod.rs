@@ -5,13 +5,14 @@
 //! numbered, and the changes that span subjects are composed: those of a site, and a restore.
 //!
 //! Reading order: [`ClusterState`], here; `command`; `apply`; `events` with [`audit`]; `records`;
-//! `backup`, `backup_schedule`; `repair`; `machines`; `site`, with `site_change`, `site_topics` and
-//! `follower`.
+//! `backup`, `backup_schedule`; `builtin_topics`; `repair`; `machines`; `site`, with `site_change`,
+//! `site_topics` and `follower`.
 
 mod apply;
 pub mod audit;
 mod backup;
 mod backup_schedule;
+mod builtin_topics;
 mod command;
 mod events;
 mod follower;
@@ -38,7 +39,7 @@ use cluster_types::site::Site;
 use cluster_types::webhooks::Webhook;
 use fleet::Fleet;
 use std::sync::Arc;
-use topics::{Streams, StreamsView, Topic};
+use topics::{Streams, StreamsView, Topic, TopicDefaults};
 
 /// A copy is cheap: it shares all maps with the original.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -94,6 +95,24 @@ impl StreamsView for ClusterState {
 
     fn site(&self) -> Option<&Site> {
         self.site.as_deref()
+    }
+
+    fn topic_defaults(&self, topic: &str) -> TopicDefaults {
+        let defaults = self.builtin_settings(topic).map(|settings| TopicDefaults {
+            partitions: settings.partitions,
+            no_auto_create: settings.no_auto_create,
+        });
+        defaults.unwrap_or_default()
+    }
+
+    fn check_partition_share(&self, topic: &str, total: u32) -> Result<(), String> {
+        let checked = self.check_partitions(topic, total);
+        checked.map_err(|refused| refused.message)
+    }
+
+    fn topic_quota(&self, stack: &str) -> Option<u64> {
+        self.fleet
+            .quota(stack, service::share::Resource::TopicBytes)
     }
 
     fn restored(&self) -> Option<RestoredFrom> {

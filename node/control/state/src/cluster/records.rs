@@ -59,6 +59,7 @@ impl ClusterState {
             }
         }
         cluster.fleet.set_site(cluster.site.as_deref());
+        cluster.follow_memory_budgets();
         cluster.fleet.recent = RecentChanges::starting_at(cluster.index);
         Ok(cluster)
     }

@@ -28,6 +28,22 @@ impl ClusterState {
                 self.streams.check_id(name, *id)?;
                 self.remove_topic(name, at)
             }
+            Command::TopicCreate {
+                name, partitions, ..
+            }
+            | Command::TopicGrow {
+                name, partitions, ..
+            } if at.feature_level >= base::feature_level::V0_3 => {
+                self.check_partitions(name, *partitions)?;
+                let result = self.streams.apply(command, at)?;
+                self.inherit_topic_settings();
+                Ok(result)
+            }
+            Command::TopicSet { .. } => {
+                let result = self.streams.apply(command, at)?;
+                self.inherit_topic_settings();
+                Ok(result)
+            }
             _ => self.streams.apply(command, at),
         }
     }

@@ -1,12 +1,13 @@
 //! The one list of the commands and fields that need more than the lowest feature level.
 
-use crate::ClusterCommand::{self, Fleet};
+use crate::ClusterCommand::{self, Fleet, Topics};
 use crate::cluster::SiteChange;
 use crate::command::{Command, Op};
 use crate::site::{SiteCommand, SiteStep};
 use base::feature_level::V0_3;
 use fleet::Command as FleetCommand;
 use service::Spec;
+use topics::Command::BrokerUpdate;
 
 /// Every command, field and enum variant that the log can contain only above
 /// [`base::feature_level::MIN`]. What is only inside such an addition needs no row of its own.
@@ -22,6 +23,47 @@ pub const ADDITIONS: &[Addition] = &[
         name: "state Command::grants",
         level: V0_3,
         usage: Usage::Entry(|command| !command.grants.is_empty()),
+    },
+    Addition {
+        name: "state Command::limits",
+        level: V0_3,
+        usage: Usage::Entry(|command| !command.limits.is_empty()),
+    },
+    Addition {
+        name: "state Op::CompactNamespace",
+        level: V0_3,
+        usage: Usage::Entry(|command| matches!(command.op, Some(Op::CompactNamespace(_)))),
+    },
+    Addition {
+        name: "topics BrokerDetails::stack_bytes",
+        level: V0_3,
+        usage: Usage::Cluster(
+            |command| matches!(command, Topics(BrokerUpdate { details, .. }) if !details.stack_bytes.is_empty()),
+        ),
+    },
+    Addition {
+        name: "topics BrokerDetails::full_stacks",
+        level: V0_3,
+        usage: Usage::Cluster(
+            |command| matches!(command, Topics(BrokerUpdate { details, .. }) if !details.full_stacks.is_empty()),
+        ),
+    },
+    Addition {
+        name: "topics BrokerDetails::memory_bytes",
+        level: V0_3,
+        usage: Usage::Cluster(
+            |command| matches!(command, Topics(BrokerUpdate { details, .. }) if details.memory_bytes.is_some()),
+        ),
+    },
+    Addition {
+        name: "service Spec::builtin_settings",
+        level: V0_3,
+        usage: Usage::Spec(|spec| !spec.builtin_settings.is_default()),
+    },
+    Addition {
+        name: "fleet Command::QuotaSet",
+        level: V0_3,
+        usage: Usage::Cluster(|command| matches!(command, Fleet(FleetCommand::QuotaSet { .. }))),
     },
     Addition {
         name: "service Spec::stopped",

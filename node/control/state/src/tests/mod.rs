@@ -209,7 +209,7 @@ fn malformed_commands_are_rejected_and_change_only_the_position() {
         let is_invalid = matches!(refused, Some(Refusal::Invalid | Refusal::DuplicateKey));
         assert!(is_invalid, "{op:?}: {refused:?}");
     }
-    for bytes in [&b"\xff\xff\xff"[..], b"\x08\x01", b"\xfa\x01\x00"] {
+    for bytes in [&b"\xff\xff\xff"[..], b"\x08\x01", b"\xfa\x07\x00"] {
         let outcome = m.run_bytes(Bytes::from_static(bytes));
         assert_eq!(refusal(&outcome), Some(Refusal::Invalid), "{bytes:?}");
     }

@@ -111,6 +111,7 @@ impl<'a> StackAccess<'a> {
             Id::StartImport => return self.check_import(call),
             Id::ApplyStack
             | Id::ShowStack
+            | Id::ShowStackUsage
             | Id::ShowRelease
             | Id::RollBackStack
             | Id::ControlStack

@@ -4,7 +4,7 @@
 pub(crate) mod conditions;
 pub(crate) mod crash_loops;
 pub(crate) mod diagnostics;
-pub(crate) mod disk_forecast;
+pub(crate) mod disks;
 mod exits;
 pub(crate) mod health;
 pub(crate) mod join_check;

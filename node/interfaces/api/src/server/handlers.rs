@@ -168,6 +168,8 @@ handlers! {
     ShowRelease => crate::stacks::show_release,
     RollBackStack => crate::stacks::roll_back,
     ControlStack => crate::stacks::control,
+    ShowStackUsage => crate::stacks::usage::show,
+    SetStackQuotas => crate::stacks::usage::set_quotas,
     RemoveStack => crate::stacks::remove,
 
     ListNodes => nodes::list,

@@ -77,7 +77,10 @@ pub(crate) async fn of_nodes(call: ApiRequest) -> Result<NodesUsageAnswer, Error
     let mut answers = stream::iter(asking).buffered(ASKED_MAX);
     while let Some((name, answer)) = answers.next().await {
         match answer {
-            Ok(usage) => drop(all.nodes.insert(name, usage)),
+            Ok(mut usage) => {
+                crate::cluster::disks::complete(api, &cluster, &name, &mut usage.disk);
+                all.nodes.insert(name, usage);
+            }
             Err(error) => all.errors.push(error.message),
         }
     }

@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod tests;
+pub(crate) mod usage;
 
 use crate::access::stacks::Visibility;
 use crate::access::{self, caller};
@@ -25,9 +26,7 @@ use fleet::{Command, Fleet};
 use manager::dry_run::refusal_error;
 use service::check::TIME_MS_MAX;
 use service::release::TIMEOUT_MS;
-use service::share::Resource;
 use state::ClusterState;
-use std::collections::BTreeMap;
 
 /// A release in progress changes services all the time, so a plan can be outdated on arrival.
 const ATTEMPTS_MAX: u32 = 5;
@@ -97,12 +96,7 @@ pub(crate) async fn show(call: ApiRequest) -> Result<StackResponse, Error> {
     let (cluster, fresh) = call.cluster().await?;
     let name = call.required(&STACK);
     let stack = stack_info(&name, find(&cluster.fleet, &name)?);
-    let usage = Resource::ALL.map(|resource| cluster.fleet.holdings(resource).usage(Some(&name)));
-    Ok(StackResponse {
-        stack,
-        usage: usage.into(),
-        fresh,
-    })
+    Ok(StackResponse { stack, fresh })
 }
 
 pub(crate) async fn show_release(call: ApiRequest) -> Result<ReleaseResponse, Error> {
@@ -127,34 +121,7 @@ pub(crate) async fn show_release(call: ApiRequest) -> Result<ReleaseResponse, Er
 }
 
 pub(crate) fn conditions(fleet: &Fleet) -> impl Iterator<Item = HealthCondition> {
-    failed_releases(fleet)
-        .chain(full_shares(fleet))
-        .chain(disguised_objects(fleet))
-}
-
-/// One for each stack that holds nine tenths of its share of a limit. Transfers end by themselves,
-/// and the history makes room for new releases.
-fn full_shares(fleet: &Fleet) -> Vec<HealthCondition> {
-    let mut full = BTreeMap::<&str, Vec<String>>::new();
-    for resource in Resource::ALL {
-        if matches!(resource, Resource::Transfers | Resource::ReleaseHistory) {
-            continue;
-        }
-        for (stack, usage) in fleet.holdings(resource).stacks() {
-            if usage.used > 0 && usage.used >= usage.share / 10 * 9 {
-                let used = resource.describe(usage.used);
-                let share = resource.format(usage.share);
-                let phrase = format!("{used}, of a share of {share}: {}", resource.remedy());
-                full.entry(stack).or_default().push(phrase);
-            }
-        }
-    }
-
-    let conditions = full.into_iter().map(|(stack, phrases)| {
-        let message = format!("stack {stack} has {}", phrases.join("; "));
-        ConditionKind::ShareFull.of(stack, message)
-    });
-    conditions.collect()
+    failed_releases(fleet).chain(disguised_objects(fleet))
 }
 
 /// Version 0.2 has accepted these services.

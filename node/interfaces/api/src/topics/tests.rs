@@ -296,6 +296,7 @@ async fn paths_of_the_runbooks_export_topics_remove_a_manager_and_stop_writes() 
             replicas: 3,
             partitions: vec![GroupId(4)],
             settings: [("retention.ms".to_owned(), "5".to_owned())].into(),
+            inherited: Default::default(),
             restored_ms: None,
         };
         cluster.streams.topics.insert("a".to_owned(), topic);

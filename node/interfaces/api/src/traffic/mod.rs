@@ -9,7 +9,7 @@ pub(crate) mod switches;
 
 use crate::Api;
 use crate::access::stacks::Visibility;
-use crate::cluster::crash_loops;
+use crate::cluster::{crash_loops, disks};
 use crate::server::request::ApiRequest;
 use crate::services::find;
 use crate::services::logs::ask_json;
@@ -211,6 +211,8 @@ pub(crate) async fn worker_conditions(api: &Api, cluster: &ClusterState) -> Vec<
         unpublished: Vec<String>,
         network: Option<String>,
         crash_loop: Option<String>,
+        #[serde(default)]
+        disk_account: api_types::usage::DiskAccount,
     }
     let asking = requests::<Health>(api, &cluster.fleet, "/health".to_owned());
     let answers = stream::iter(asking).buffer_unordered(ASKED_MAX);
@@ -223,8 +225,11 @@ pub(crate) async fn worker_conditions(api: &Api, cluster: &ClusterState) -> Vec<
             unpublished,
             network,
             crash_loop,
+            mut disk_account,
         } = health.unwrap_or_default();
-        let disk = disk.map(|why| (ConditionKind::WorkerDiskFull, why));
+        disks::complete(api, cluster, &name, &mut disk_account);
+        let disk = disks::problem(api, &disk_account, disk);
+        found.extend(disks::of_full_volumes(api, cluster, &name, &disk_account));
         let port = unpublished
             .into_iter()
             .find(|why| Some(why) != network.as_ref());

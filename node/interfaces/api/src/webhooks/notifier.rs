@@ -347,7 +347,7 @@ fn has_room(alerts: &BTreeMap<String, Alert>, new: &Alert) -> bool {
 /// been fixed just because its machine has stopped responding.
 fn is_hidden(alert: &Alert, conditions: &[HealthCondition]) -> bool {
     let outage = match Kind::ALL.iter().find(|kind| kind.info().name == alert.kind) {
-        Some(Kind::WorkerDiskFull | Kind::WorkerDegraded) => Kind::WorkerDown,
+        Some(Kind::WorkerDiskFull | Kind::WorkerDiskLow | Kind::WorkerDegraded) => Kind::WorkerDown,
         Some(kind) if kind.info().subject == Subject::Storage => Kind::ManagerUnreachable,
         _ => return false,
     };

@@ -14,6 +14,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use fleet::Fleet;
 use manager::image_sources::{ranked, source};
+use scheduler::filter::may_store;
 use scheduler::model::Status;
 use serde::Deserialize;
 use service::constraint::Constraint;
@@ -126,6 +127,14 @@ fn targets(
         let hint = "build the image for the platform that `seaworthy node inspect NAME` shows";
         return Err(Error::new(Code::Conflict, message).hint(hint));
     }
+    let placements = placements(fleet, image, body)?;
+    if !placements.is_empty() {
+        workers.retain(|worker| placements.iter().any(|rules| may_store(worker, *rules)));
+    }
+    if workers.is_empty() {
+        let message = "no ready worker satisfies the constraints of the image's services";
+        return Err(Error::new(Code::Conflict, message).hint("check the labels of the workers"));
+    }
     let required = workers.len().min(COPIES_MIN);
     workers.retain(|worker| !body.failed.contains_key(&worker.name));
     if workers.len() < required {
@@ -142,6 +151,28 @@ fn targets(
     Ok(chosen
         .map(|worker| (worker.id, worker.name.clone()))
         .collect())
+}
+
+/// The constraints of each service that will run `image`, as far as they are known.
+fn placements<'a>(
+    fleet: &'a Fleet,
+    image: &str,
+    body: &'a PushRequest,
+) -> Result<Vec<&'a Vec<String>>, Error> {
+    let count: usize = body.placements.iter().map(|rules| rules.len().max(1)).sum();
+    if count > CONSTRAINTS_MAX {
+        let message = format!("`placements` has at most {CONSTRAINTS_MAX} constraints");
+        return Err(Error::new(Code::InvalidArgument, message));
+    }
+    if count > 0 {
+        return Ok(body.placements.iter().collect());
+    }
+
+    let name = image.split('@').next();
+    let specs = fleet.view.services.values().map(|it| &it.current.spec);
+    let users =
+        specs.filter(|spec| spec.image.as_ref().and_then(|it| it.split('@').next()) == name);
+    Ok(users.map(|spec| &spec.placement.constraints).collect())
 }
 
 pub(crate) async fn write_layer(call: ApiRequest) -> Result<ArchiveWritten, Error> {

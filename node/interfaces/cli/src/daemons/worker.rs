@@ -98,7 +98,7 @@ pub struct Start {
     /// Maximum size of an unpacked image, such as 40GiB [default: 16GiB]
     #[arg(long, value_name = "BYTES", value_parser = memory_bytes)]
     pub image_size_max: Option<u64>,
-    /// Disk space that image pulls leave free [default: 10% of the disk, between 320MiB and 2GiB]
+    /// Disk space that image pulls leave free [default: 512MiB, and what a manager needs]
     #[arg(long, value_name = "BYTES", value_parser = memory_bytes)]
     pub disk_reserve: Option<u64>,
     /// Directory for task secrets; must be in memory (tmpfs), never on disk

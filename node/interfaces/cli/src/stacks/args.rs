@@ -101,6 +101,18 @@ pub struct Rollback {
 }
 
 #[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+A quota replaces the stack's share of a limit, and only refuses growth. Setting one needs an admin.
+For example: seaworthy stack quota shop volume_bytes=20GiB partitions=100 services=none")]
+pub struct Quota {
+    /// Name of the stack
+    pub name: String,
+    /// A resource from the table with an amount, or with `none` to remove its quota
+    #[arg(value_name = "RESOURCE=AMOUNT", value_parser = super::usage::parse_quota)]
+    pub quotas: Vec<(service::share::Resource, Option<u64>)>,
+}
+
+#[derive(Clone, Debug, Args)]
 pub struct Control {
     /// Name of the stack
     pub name: String,
@@ -140,6 +152,8 @@ pub enum Stack {
     Start(Control),
     /// Replace the tasks of a stack; jobs do not run again
     Restart(Control),
+    /// Show what a stack holds, or set its quotas
+    Quota(Quota),
     /// List the tasks of a stack
     Ps {
         /// Name of the stack

@@ -57,10 +57,15 @@ impl StackImages<'_> {
     pub(super) async fn resolve(&self, specs: &mut [Spec]) -> Result<(), Error> {
         let builds = self.choose_builds(specs).await?;
         let mut done: Vec<(Build, BuiltImage)> = Vec::new();
+        let written = specs.to_vec();
         for spec in specs.iter_mut() {
             let Some(mut build) = builds.get(&spec.name).cloned() else {
                 continue;
             };
+            let users = written
+                .iter()
+                .filter(|other| builds.get(&other.name) == Some(&build));
+            let placements = Vec::from_iter(users.map(|user| user.placement.constraints.clone()));
             if build.platform.is_none() {
                 let platform = self.platform(spec).await?;
                 let rule = format!("{PLATFORM_RULE}{platform}");
@@ -74,7 +79,7 @@ impl StackImages<'_> {
             let image = match same {
                 _ if self.options.dry_run => self.assumed_image(spec),
                 Some(same) => done[same].1.clone(),
-                None => self.build(&spec.name, &build).await?,
+                None => self.build(&spec.name, &build, placements).await?,
             };
             spec.image = Some(image.reference.clone());
             done.push((build, image));
@@ -275,7 +280,12 @@ impl StackImages<'_> {
         }
     }
 
-    async fn build(&self, service: &str, build: &Build) -> Result<BuiltImage, Error> {
+    async fn build(
+        &self,
+        service: &str,
+        build: &Build,
+        placements: Vec<Vec<String>>,
+    ) -> Result<BuiltImage, Error> {
         let mut secrets = BTreeMap::new();
         for (id, name) in &build.secrets {
             let upload = self.stack.uploads.get(name).ok_or_else(|| {
@@ -295,7 +305,15 @@ impl StackImages<'_> {
             secrets,
         };
         let archive = (self.context.builder)(local).await?;
-        let pushed = push_archive(&archive.path, stack, name, self.remote, self.context).await?;
+        let pushed = push_archive(
+            &archive.path,
+            stack,
+            name,
+            placements,
+            self.remote,
+            self.context,
+        )
+        .await?;
         Ok(BuiltImage {
             reference: pushed.image,
             has_health_check: pushed.has_health_check,

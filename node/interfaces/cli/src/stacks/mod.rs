@@ -10,6 +10,7 @@ mod releases;
 mod replication;
 mod secrets;
 mod seeds;
+mod usage;
 
 use crate::services::{logs, of, task_table, visible_tasks, wait_until_ready, wait_until_removed};
 use crate::stacks::args::{Control, Stack};
@@ -18,7 +19,7 @@ use crate::{CommandOutput, Context, Error, Exit, Output, printable, table};
 use api_types::etag::{ETag, IfMatch};
 use api_types::operations::{
     ControlStack, ListSecrets, ListServiceTasks, ListServices, ListStacks, ListVolumes,
-    RemoveService, RemoveStack, ShowStack,
+    RemoveService, RemoveStack, ShowStack, ShowStackUsage,
 };
 use api_types::params::{IF_MATCH, NAME_PREFIX, STACK};
 use api_types::services::{ServiceInfo, TaskInfo};
@@ -70,6 +71,7 @@ pub(crate) async fn run(
         Stack::Restart(options) => control(&options, StackAction::Restart, remote, context).await,
         Stack::Ls => list(remote).await,
         Stack::Inspect { name } => inspect(&name, remote).await,
+        Stack::Quota(options) => usage::quota(options, remote).await,
         Stack::Ps { name, all } => tasks(&name, all, remote, context).await,
         Stack::Rm { name, wait_timeout } => remove(&name, wait_timeout, remote).await,
     };
@@ -248,31 +250,31 @@ async fn inspect(stack: &str, remote: &Remote) -> Result<CommandOutput, Error> {
     for secret in remote.list(Call::<ListSecrets>::new()).await?.0.secrets {
         add("secrets", secret.stack.as_deref(), &secret.name);
     }
+    let usage = match remote.call(of_stack::<ShowStackUsage>(stack)).await {
+        // A manager of version 0.2 does not know the request.
+        Err(error) if Exit::of(&error) == Exit::NotFound => Default::default(),
+        response => response?.0,
+    };
+    for (kind, names) in [("topics", &usage.topics), ("keys", &usage.key_prefixes)] {
+        names.iter().for_each(|name| add(kind, Some(stack), name));
+    }
     if owned.is_empty() {
         return Err(not_found(stack));
     }
+
     let mut text = String::new();
     for (kind, names) in &owned {
         text += &format!("{kind}:\n");
         text.extend(names.iter().map(|name| format!("  {name}\n")));
     }
-
-    let usage = match remote.call(of_stack::<ShowStack>(stack)).await {
-        Err(error) if Exit::of(&error) == Exit::NotFound => Vec::new(), // It has no releases.
-        response => response?.0.usage,
-    };
-    if !usage.is_empty() {
-        let rows = usage.iter().map(|usage| {
-            let resource = usage.resource;
-            let amounts = [usage.used, usage.share, usage.limit].map(|it| resource.format(it));
-            [vec![resource.label().to_owned()], amounts.into()].concat()
-        });
+    if !usage.limits.is_empty() {
         text += "\n";
-        text += &table::table(&["resource", "used", "share", "cluster limit"], rows);
+        text += &usage::usage_table(&usage);
     }
 
     let mut json = json!(owned);
-    json["usage"] = json!(usage);
+    json["usage"] = json!(usage.limits);
+    json["disk"] = json!(usage.disk);
     Ok(CommandOutput::new(json, text))
 }
 

@@ -31,7 +31,10 @@ Examples:
     },
     /// List topics
     #[command(visible_alias = "list")]
-    Ls,
+    Ls {
+        /// Only names with this prefix, such as _stack.shop. for the API key of the stack shop
+        prefix: Option<String>,
+    },
     /// Show a topic: its settings, and the leader, replicas and offsets of each partition
     #[command(visible_alias = "describe")]
     Inspect {
@@ -151,7 +154,10 @@ pub struct Consume {
 pub enum Group {
     /// List consumer groups
     #[command(visible_alias = "list")]
-    Ls,
+    Ls {
+        /// Only names with this prefix, such as _stack.shop. for the API key of the stack shop
+        prefix: Option<String>,
+    },
     /// Show a consumer group's members, and its offset and lag for each partition
     #[command(visible_alias = "describe")]
     #[command(after_help = "\

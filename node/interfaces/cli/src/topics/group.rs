@@ -13,8 +13,9 @@ use serde_json::Value;
 
 pub async fn run(verb: Group, remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
     let answer = match verb {
-        Group::Ls => {
-            let (answer, json) = remote.list(Call::<ListGroups>::new()).await?;
+        Group::Ls { prefix } => {
+            let call = Call::<ListGroups>::new().with_some(&api_types::params::NAME_PREFIX, prefix);
+            let (answer, json) = remote.list(call).await?;
             let text = listing(&answer.groups);
             CommandOutput::new(json, text)
         }

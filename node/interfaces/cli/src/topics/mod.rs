@@ -46,8 +46,9 @@ pub async fn run(
             };
             create(&request, remote).await?
         }
-        Topic::Ls => {
-            let (answer, json) = remote.list(Call::<ListTopics>::new()).await?;
+        Topic::Ls { prefix } => {
+            let call = Call::<ListTopics>::new().with_some(&api_types::params::NAME_PREFIX, prefix);
+            let (answer, json) = remote.list(call).await?;
             let text = listing(&answer.topics);
             CommandOutput::new(json, text)
         }

@@ -91,7 +91,8 @@ pub(crate) async fn run(
                 ..LocalImage::default()
             };
             let archive = (context.builder)(local).await?;
-            let pushed = push_archive(&archive.path, stack, name, remote, context).await?;
+            let pushed =
+                push_archive(&archive.path, stack, name, Vec::new(), remote, context).await?;
             context.err("the cluster keeps it for 24 hours, and as long as a service needs it\n");
             Ok(CommandOutput::new(
                 json!(pushed),
@@ -125,11 +126,13 @@ pub(crate) struct PushedImage {
     pub(crate) has_health_check: bool,
 }
 
-/// Uploads the layers of a saved image that the cluster lacks.
+/// Uploads the layers of a saved image that the cluster lacks. `placements` has the constraints of
+/// the services that will run it, if they are known.
 pub(crate) async fn push_archive(
     file: &Path,
     stack: &str,
     name: &str,
+    placements: Vec<Vec<String>>,
     remote: &Remote,
     context: &Context,
 ) -> Result<PushedImage, Error> {
@@ -151,6 +154,7 @@ pub(crate) async fn push_archive(
         return Err(Error::usage(format!("invalid image name {name:?}"), hint));
     }
     let mut upload = Upload::new(remote, image.clone(), saved.config.clone());
+    upload.placements = placements;
     let (mut sent_bytes, mut done) = (0, 0);
     while let Some(layer) = upload.next_layer().await? {
         let (size, mut total) = (saved.size(&layer).map_err(unreadable)?, done);

@@ -12,9 +12,12 @@ use crate::table::or_dash;
 use crate::workers::args::Node;
 use crate::{CommandOutput, Context, Error, table};
 use api_types::Call;
+use api_types::header::ConsistencyName;
 use api_types::nodes::{LabelsRequest, WorkerInfo};
+use api_types::operations::ShowNodesUsage;
 use api_types::operations::{ActivateNode, DrainNode, LabelNode, ListNodes, ListVolumes, ShowNode};
-use api_types::params::NODE;
+use api_types::params::{CONSISTENCY, NODE};
+use api_types::usage::DiskAccount;
 use api_types::volumes::VolumeInfo;
 use client::remote::Remote;
 use machines::{Request, Roles};
@@ -22,6 +25,7 @@ use operator::restart::wait_until_empty;
 use service::spec::Amounts;
 use service::status::Availability;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 pub async fn run(verb: Node, remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
     let request = |name, progress| Request {
@@ -62,8 +66,11 @@ pub async fn run(verb: Node, remote: &Remote, context: &Context) -> Result<Comma
     Ok(answer)
 }
 
+const DISKS_TIMEOUT: Duration = Duration::from_secs(2);
+
 async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
-    let (answer, mut json) = remote.list(Call::<ListNodes>::new()).await?;
+    let (listed, disks) = futures::join!(remote.list(Call::<ListNodes>::new()), read_disks(remote));
+    let (answer, mut json) = listed?;
     let mut seen = BTreeSet::new();
     let machines = answer
         .nodes
@@ -88,6 +95,7 @@ async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
             or_dash(worker.map(|worker| worker.tasks)),
             or_dash(worker.map(|worker| cpus(worker.reserved, worker.capacity))),
             or_dash(worker.map(|worker| memory(worker.reserved, worker.capacity))),
+            or_dash(disks.get(&node.name).and_then(disk)),
             table::release(release),
             node.address.clone(),
         ]
@@ -102,6 +110,7 @@ async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
         "tasks",
         "cpu reserved",
         "memory reserved",
+        "disk",
         "version",
         "address",
     ];
@@ -110,6 +119,28 @@ async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
         text += &format!("{line}\n");
     }
     Ok(CommandOutput::new(json, text))
+}
+
+/// Who uses the disks of the workers. The list does not wait long for them.
+async fn read_disks(remote: &Remote) -> BTreeMap<String, DiskAccount> {
+    let mut impatient = remote.clone();
+    impatient.timeout = remote.timeout.min(DISKS_TIMEOUT);
+    let call = Call::<ShowNodesUsage>::new().with(&CONSISTENCY, ConsistencyName::Local);
+    let nodes = impatient.call(call).await.map(|(answer, _)| answer.nodes);
+    let nodes = nodes.unwrap_or_default().into_iter();
+    nodes.map(|(name, usage)| (name, usage.disk)).collect()
+}
+
+/// Such as `61%, shop 12 GiB`.
+fn disk(account: &DiskAccount) -> Option<String> {
+    let used_bytes = account.size_bytes.saturating_sub(account.free_bytes);
+    let percent = used_bytes
+        .saturating_mul(100)
+        .checked_div(account.size_bytes)?;
+    Some(match account.largest_stack() {
+        Some((stack, bytes)) => format!("{percent}%, {stack} {}", table::size(bytes)),
+        None => format!("{percent}%"),
+    })
 }
 
 /// Time since the leader's last contact with a worker, and whether the worker is suspect.

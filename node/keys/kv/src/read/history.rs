@@ -4,6 +4,7 @@ use super::{ReadError, bytes_of, check_span};
 use crate::command::{KeyEvent, KeyValue};
 use crate::index::KeyRange;
 use crate::keys;
+use crate::namespace::compacted_in;
 use crate::record::{self, Meta, StoredEvent, decode};
 use base::types::Revision;
 use base::view::{Error, Scan, View};
@@ -77,8 +78,16 @@ pub fn history(
     query: &HistoryQuery,
     events_max: usize,
 ) -> Result<WatchBatch, ReadError> {
-    let (meta, _) = record::founded(view)?;
+    let (mut meta, _) = record::founded(view)?;
     let from = query.from.0.max(1);
+    if check_span(&query.key, &query.range_end).is_ok() {
+        let compacted = compacted_in(view, &meta, (&query.key, &query.range_end), from)?;
+        // For this range, the store looks as if a command had compacted it that far.
+        if compacted > meta.compacted {
+            meta.compacted = compacted;
+            meta.kept_revision = compacted;
+        }
+    }
     if from < record::history_from(meta.compacted, meta.kept_revision) {
         return Err(ReadError::Compacted {
             wanted: Revision(from),

@@ -17,6 +17,7 @@ pub use txn::TxnCursor;
 use crate::KEY_BYTES_MAX;
 use crate::command::{Get, GetDone, KeyEvent, KeyValue};
 use crate::index::ReadBudget;
+use crate::namespace::compacted_in;
 use crate::record::Meta;
 use base::error::Code;
 use base::types::{Index, Revision};
@@ -156,18 +157,21 @@ pub(super) fn check_span(key: &[u8], range_end: &[u8]) -> Result<(), &'static st
     Ok(())
 }
 
-/// Whether the state at `revision` can be read.
-fn check_revision(revision: u64, meta: &Meta) -> Result<(), ReadError> {
+/// Whether the keys of `get` can be read at its revision.
+fn check_revision(view: &dyn View, get: &Get, meta: &Meta) -> Result<(), ReadError> {
+    let revision = get.revision;
     if revision > meta.revision {
         return Err(ReadError::FutureRevision {
             wanted: Revision(revision),
             revision: Revision(meta.revision),
         });
     }
-    if revision != 0 && revision < meta.compacted {
+    let compacted = compacted_in(view, meta, (&get.key, &get.range_end), revision)?;
+    let compacted = compacted.max(meta.compacted);
+    if revision != 0 && revision < compacted {
         return Err(ReadError::Compacted {
             wanted: Revision(revision),
-            compacted: Revision(meta.compacted),
+            compacted: Revision(compacted),
         });
     }
     Ok(())

@@ -223,7 +223,7 @@ impl Cursor for RangeCursor {
         if meta.phase().is_installing() && !is_barrier() {
             return Err(ReadError::Installing);
         }
-        check_revision(get.revision, &meta)?;
+        check_revision(view, get, &meta)?;
         let cursor = RangeCursor::new(get, meta.revision, range_max);
         Ok((cursor, Revision(meta.revision), Index(applied.index)))
     }

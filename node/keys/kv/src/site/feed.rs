@@ -34,7 +34,7 @@ pub fn feed(view: &dyn View, query: &FeedQuery) -> Result<Feed, ReadError> {
         revision: meta.revision,
         phase: meta.phase().into(),
         cursor: meta.cursor(),
-        compacted: meta.compacted,
+        compacted: meta.compacted_anywhere(),
         history_id: meta.history_id(),
         seed_until_ms: meta.site.as_ref().map_or(0, |site| site.seed_until_ms),
         ..Feed::default()
@@ -49,7 +49,7 @@ pub fn feed(view: &dyn View, query: &FeedQuery) -> Result<Feed, ReadError> {
 }
 
 fn backlog(view: &dyn View, meta: &Meta, after: Option<u64>) -> Result<u64, Error> {
-    let after = after.map(|after| after.max(meta.compacted).min(meta.revision));
+    let after = after.map(|after| after.max(meta.compacted_anywhere()).min(meta.revision));
     let ((start, end), total) = match after {
         Some(after) => (
             keys::history_range(after + 1, 0, u64::MAX),
@@ -146,8 +146,8 @@ fn read_events(
         let revision = Revision(meta.revision);
         return Err(ReadError::FutureRevision { wanted, revision });
     }
-    if wanted.0 < meta.compacted {
-        let compacted = Revision(meta.compacted);
+    if wanted.0 < meta.compacted_anywhere() {
+        let compacted = Revision(meta.compacted_anywhere());
         return Err(ReadError::Compacted { wanted, compacted });
     }
     let (start, end) = keys::history_range(wanted.0 + 1, batch.from.held_events, u64::MAX);

@@ -158,7 +158,7 @@ impl Batch<'_, '_> {
         if before.is_some() || after.is_some() {
             let mut context = self.step(index, event.time_ms);
             (context.revision, context.events) = (event.kv.mod_revision, sub);
-            self.change(&mut context, before, after);
+            self.change(&mut context, before, after)?;
         }
         Ok(())
     }
@@ -225,6 +225,9 @@ impl Batch<'_, '_> {
                 if self.take_records(&keys::data_ranges())?.is_empty() {
                     let meta = &mut self.meta;
                     (meta.keys, meta.sweep_revision, meta.sweep_sub) = (0, meta.revision + 1, 0);
+                    meta.namespace_count = 0;
+                    meta.namespaces_history_bytes = 0;
+                    meta.namespaces_compacted = 0;
                     self.set_phase(Phase::Moving);
                 }
             }

@@ -4,6 +4,7 @@
 mod commands;
 mod cursors;
 mod etcd;
+mod namespaces;
 
 use crate::command::*;
 use crate::record::{Meta, encode, founded};
@@ -31,6 +32,7 @@ enum Op {
     LeaseKeepAlive(LeaseKeepAlive),
     LeaseExpire(LeaseExpire),
     Compact(Compact),
+    CompactNamespace(CompactNamespace),
 }
 
 /// The results that tests examine; all others are `Other`.
@@ -54,6 +56,7 @@ impl TestState {
     fn new() -> Self {
         let meta = encode(&Meta {
             format: FORMAT,
+            feature_level: base::feature_level::MAX,
             ..Meta::default()
         });
         let applied = Applied {
@@ -125,6 +128,7 @@ fn execute(batch: &mut Batch<'_, '_>, at: &mut CommandContext, op: Op) -> Result
         Op::LeaseRevoke(revoke) => batch.lease_revoke(at, &revoke).map(|_| Done::Other),
         Op::LeaseKeepAlive(alive) => batch.lease_keep_alive(&alive).map(Done::Lease),
         Op::LeaseExpire(expire) => batch.lease_expire(at, &expire).map(|()| Done::Other),
+        Op::CompactNamespace(compact) => batch.compact_namespace(&compact).map(|_| Done::Other),
         Op::Compact(compact) => batch.compact(&compact).map(|()| Done::Other),
     }
 }

@@ -164,9 +164,16 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Stops, starts or restarts the services of a stack. It runs no job again.
     ControlStack: POST "/v1/stacks/{name}/control" (Json<StackActionRequest>) -> Json<WriteHeader>,
         Write, Operate(Service), [STACK], [NotFound, Conflict];
+    /// Returns what a stack holds of the cluster's limits and disks, and its quotas.
+    ShowStackUsage: GET "/v1/stacks/{name}/usage" -> Json<crate::stacks::UsageResponse>,
+        Read, Read(Service), [STACK], [];
     /// Removes the services and the releases of a stack. Its volumes are kept.
     RemoveStack: DELETE "/v1/stacks/{name}" -> Json<WriteHeader>,
         Write, Operate(Service), [STACK], [NotFound, Conflict];
+    /// Sets or removes quotas of a stack, which need not exist yet.
+    SetStackQuotas: POST "/v1/stack-quotas/{name}" (Json<crate::stacks::StackQuotasRequest>)
+        -> Json<WriteHeader>,
+        Write, Admin, [STACK], [Conflict];
 
     // Nodes, volumes, secrets, tokens and events.
 

@@ -6,6 +6,8 @@
 //! removed. Before there is less, the node becomes read-only. Then deleting keys always helps: the
 //! node frees their space as soon as no more are deleted.
 //!
+//! [`base::disk_space`] has the thresholds of all users of a disk.
+//!
 //! If a log has a volume of its own, each limit applies to the volume that is written.
 
 #[cfg(test)]
@@ -13,7 +15,8 @@ mod space_tests;
 
 use crate::datadir::{Dirs, Volumes};
 use crate::{Host, TaskResult};
-use base::knobs::Profile;
+use base::disk_space::{MANAGER_RESERVE_FILE, Reserves};
+use base::knobs::{Knobs, Profile};
 use base::types::{CONTROL_GROUP, GroupId};
 use replica::DiskReport;
 use rt::{Event, Instant};
@@ -51,6 +54,7 @@ pub struct DiskUse {
     /// The state in the store. The next snapshot needs about as much, and so does a merge of all
     /// tables, which frees the space of deleted records.
     state: u64,
+    size: u64,
 }
 
 impl DiskUse {
@@ -63,27 +67,27 @@ impl DiskUse {
         }
     }
 
-    /// The use of the disk, and its size. None if it cannot be read. Blocks on the disk.
+    /// The use of the disk. None if it cannot be read. Blocks on the disk.
     fn read(
         dirs: &Dirs,
         volumes: &Volumes,
         reclaimer: &SpaceReclaimer,
         groups: Option<DiskSpace>,
-    ) -> Option<(Self, u64)> {
+    ) -> Option<Self> {
         // The free space is read last: a file that is removed in the meantime counts twice, not
         // never.
         let store = reclaimer.space().ok()?;
         let snapshots = snapshot::space(&dirs.snapshots).ok()?;
         let (free, size) = volumes.free_space(groups).ok()?;
-        let disk_use = DiskUse {
+        Some(DiskUse {
             free: free.state,
             log_free: free.log,
             groups_free: free.groups,
             temporary: store.temporary,
             snapshots,
             state: store.state,
-        };
-        Some((disk_use, size))
+            size,
+        })
     }
 
     /// Space for more data: what is free, and would still be free with a snapshot of the whole
@@ -107,6 +111,24 @@ impl DiskUse {
     }
 }
 
+/// Tells the worker and the storage process of this machine how much more than usual they must
+/// leave free. It is rounded down, so that the file rarely changes, and a small state needs none.
+#[expect(clippy::disallowed_methods, reason = "runs on an I/O thread")]
+fn publish_reserve(dirs: &Dirs, state_bytes: u64, low_bytes: u64) {
+    let step = (low_bytes / 8).max(1);
+    let custom = low_bytes.saturating_sub(Knobs::default().disk_low_bytes);
+    let bytes = (state_bytes - state_bytes % step).saturating_add(custom);
+
+    let file = dirs.root.join(MANAGER_RESERVE_FILE);
+    let known = std::fs::read_to_string(&file).unwrap_or_else(|_| "0".to_owned());
+    if known != bytes.to_string() {
+        let temporary = file.with_extension("tmp");
+        // The next check tries again.
+        let written = std::fs::write(&temporary, bytes.to_string());
+        written.and_then(|()| std::fs::rename(temporary, file)).ok();
+    }
+}
+
 pub struct DiskState {
     /// True while writes are refused because the disk is nearly full.
     pub read_only: bool,
@@ -115,6 +137,8 @@ pub struct DiskState {
     free: Option<u64>,
     /// The same for the other groups, if there are several volumes.
     groups_free: Option<u64>,
+    /// The size of the disk, and its free space beyond room for a copy of the state, bytes.
+    pub size_and_spare: Option<(u64, u64)>,
     /// Space that must become free before a read-only node accepts writes, bytes.
     pub missing: u64,
     /// True while a check is running.
@@ -148,6 +172,7 @@ impl DiskState {
             volumes,
             free: None,
             groups_free: None,
+            size_and_spare: None,
             missing: 0,
             is_checking: false,
             is_checking_groups: false,
@@ -219,14 +244,18 @@ impl Host {
         let dirs = Dirs::new(&self.shared.config.data_dir);
         let (volumes, reclaimer) = (self.disk.volumes.clone(), self.disk.reclaimer.clone());
         let groups = self.disk.groups_space;
-        let found =
-            (self.files_thread).run(move || DiskUse::read(&dirs, &volumes, &reclaimer, groups));
+        let low_bytes = self.shared.knobs.disk_low_bytes;
+        let found = self.files_thread.run(move || {
+            let found = DiskUse::read(&dirs, &volumes, &reclaimer, groups)?;
+            publish_reserve(&dirs, found.reserved(), low_bytes);
+            Some(found)
+        });
         let metrics = self.shared.metrics.clone();
         self.spawn(async move {
-            let found = found.await.ok()?.map(|(disk_use, size)| {
-                metrics.set_disk_size(size);
-                disk_use
-            });
+            let found = found.await.ok()?;
+            if let Some(found) = found {
+                metrics.set_disk_size(found.size);
+            }
             Some(TaskResult::DiskChecked(found))
         });
     }
@@ -265,6 +294,7 @@ impl Host {
         self.shared.reserved_bytes.send_replace(found.reserved());
         let low = self.shared.knobs.disk_low_bytes;
         let (spare, enough) = (found.spare(), low + low / 4);
+        self.disk.size_and_spare = Some((found.size, spare));
         self.disk.missing = found.missing(enough);
         // Temporary files are no space for writes, should they stay for long.
         if spare < low || !self.has_reserve_space(CONTROL_GROUP) {
@@ -362,15 +392,20 @@ impl Host {
     /// Whether the nearly full disk of `group` has space for commands that free space: a quarter of
     /// `disk_low_bytes` is never used for them.
     pub fn has_reserve_space(&self, group: GroupId) -> bool {
-        let least = self.shared.knobs.disk_low_bytes / 4;
+        let least = self.reserves().cleanup();
         self.disk.free_for(group).is_some_and(|free| free >= least)
     }
 
-    /// Disk space that all groups leave to the control group, bytes: a leader of streams accepts no
-    /// records below twice `disk_low_bytes`, and a follower no entries below this.
+    fn reserves(&self) -> Reserves {
+        Reserves {
+            low_bytes: self.shared.knobs.disk_low_bytes,
+            manager_bytes: *self.shared.reserved_bytes.borrow(),
+        }
+    }
+
+    /// Disk space that the logs of all other groups leave to the control group, bytes.
     pub(crate) fn control_reserve(&self) -> u64 {
-        let low = self.shared.knobs.disk_low_bytes;
-        low + low / 2 + *self.shared.reserved_bytes.borrow()
+        self.reserves().replica_logs()
     }
 
     /// Whether the log of the other groups must not grow for followers that are behind.
@@ -399,7 +434,7 @@ impl Host {
     pub(crate) fn free_bytes_min(&self, group: GroupId) -> u64 {
         let low = self.shared.knobs.disk_low_bytes;
         match group {
-            CONTROL_GROUP if self.disk.read_only => low / 4,
+            CONTROL_GROUP if self.disk.read_only => self.reserves().cleanup(),
             CONTROL_GROUP => low,
             _ => self.control_reserve(),
         }

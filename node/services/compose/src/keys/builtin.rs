@@ -3,9 +3,10 @@
 use super::{Report, dashed, field, value, variables};
 use crate::yaml::{Key, Node, Value};
 use service::Spec;
-use service::builtin::Builtin;
+use service::builtin::{Builtin, BuiltinSettings};
 use service::networks::may_reach;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 /// The keys that say who reaches the service. The others describe the container, for Docker.
 pub(super) const KEPT: [&str; 4] = ["networks", "container_name", "hostname", "labels"];
@@ -18,11 +19,58 @@ const MEMBERSHIP: [&str; 4] = [
 ];
 /// The images of servers also run their clients, for example to create topics.
 const CLIENTS: [&str; 4] = ["kafka-topics", "kafka-console", "connect-", "etcdctl"];
-/// How long a topic keeps its records by default.
-const RETENTION_HOURS: i64 = 7 * 24;
+/// Settings of Kafka's broker that are the defaults of a topic setting, with the factor between their
+/// units, and the lowest value. A later one for the same topic setting takes precedence.
+const TOPIC_NUMBERS: [(&str, &str, i64, i64); 11] = [
+    ("LOG_RETENTION_HOURS", "retention.ms", 3_600_000, -1),
+    ("LOG_RETENTION_MINUTES", "retention.ms", 60_000, -1),
+    ("LOG_RETENTION_MS", "retention.ms", 1, -1),
+    ("LOG_RETENTION_BYTES", "retention.bytes", 1, -1),
+    ("LOG_ROLL_HOURS", "segment.ms", 3_600_000, 1),
+    ("LOG_ROLL_MS", "segment.ms", 1, 1),
+    ("LOG_SEGMENT_BYTES", "segment.bytes", 1, 14),
+    ("MESSAGE_MAX_BYTES", "max.message.bytes", 1, 0),
+    (
+        "LOG_CLEANER_DELETE_RETENTION_MS",
+        "delete.retention.ms",
+        1,
+        0,
+    ),
+    (
+        "LOG_CLEANER_MIN_COMPACTION_LAG_MS",
+        "min.compaction.lag.ms",
+        1,
+        0,
+    ),
+    (
+        "LOG_CLEANER_MAX_COMPACTION_LAG_MS",
+        "max.compaction.lag.ms",
+        1,
+        1,
+    ),
+];
+/// The same for those with a choice of values.
+const TOPIC_CHOICES: [(&str, &str, &[&str]); 2] = [
+    (
+        "LOG_CLEANUP_POLICY",
+        "cleanup.policy",
+        &["delete", "compact", "compact,delete", "delete,compact"],
+    ),
+    (
+        "LOG_MESSAGE_TIMESTAMP_TYPE",
+        "message.timestamp.type",
+        &["CreateTime", "LogAppendTime"],
+    ),
+];
+/// A batch of records is never larger here.
+const MESSAGE_BYTES_MAX: i64 = 8 << 20;
 
 /// None for an ordinary service. If its image could be replaced, a note says so.
-pub(super) fn read(name: &Key, service: &Node, report: &mut Report) -> Option<Builtin> {
+pub(super) fn read(
+    name: &Key,
+    service: &Node,
+    report: &mut Report,
+) -> Option<(Builtin, BuiltinSettings)> {
     let path = format!("services.{}", name.name);
     let Some(node) = field(service, "x-builtin") else {
         let protocol = of_image(field(service, "image")?.text()?)?.name();
@@ -48,39 +96,122 @@ pub(super) fn read(name: &Key, service: &Node, report: &mut Report) -> Option<Bu
         let why = "`ports` of a built-in service are not published: clients outside use the managers' ports, with an API key";
         report.note(ports.line, &path, why);
     }
-    check_settings(node.line, &path, service, report);
-    Some(builtin)
+
+    let mut server = ServerSettings::read(node.line, &path, service, report);
+    let settings = match builtin {
+        Builtin::Kafka => server.of_kafka(),
+        Builtin::Etcd => server.of_etcd(),
+    };
+    server.report_rest();
+    Some((builtin, settings))
 }
 
-/// Refuses the server settings without which records would be lost, or clients could not connect.
-fn check_settings(line: usize, path: &str, service: &Node, report: &mut Report) {
-    const RETENTION: &str = "built-in topics delete records after 7 days by default. Create the topics with their own `retention.ms` or `cleanup.policy`, and remove this setting";
-    const PLAINTEXT: &str = "clients of a built-in service connect without TLS or SASL, and their worker encrypts the connection. Configure them for plaintext, and remove this setting";
-    for (name, text) in settings(service, report) {
-        let keeps_longer = |units_per_hour: i64| {
-            let covered = 0..=RETENTION_HOURS * units_per_hour;
-            text.parse::<i64>()
-                .is_ok_and(|time| !covered.contains(&time))
-        };
-        let why = match plain_name(&name).as_str() {
-            "LOG_RETENTION_HOURS" if keeps_longer(1) => RETENTION,
-            "LOG_RETENTION_MINUTES" if keeps_longer(60) => RETENTION,
-            "LOG_RETENTION_MS" if keeps_longer(3_600_000) => RETENTION,
-            "LOG_CLEANUP_POLICY" | "CREATE_TOPICS" if text.contains("compact") => RETENTION,
-            "SASL_ENABLED_MECHANISMS" | "SSL_KEYSTORE_FILENAME" | "SSL_KEYSTORE_LOCATION" => {
-                PLAINTEXT
-            }
-            "LISTEN_CLIENT_URLS" if text.contains("https://") && !text.contains("http://") => {
-                PLAINTEXT
-            }
-            "CREATE_TOPICS" | "NUM_PARTITIONS" | "MESSAGE_MAX_BYTES" => {
-                let what = "a built-in service creates topics on first use with the cluster's defaults, and ignores";
-                report.note_item(what, &name);
+/// The variables and flags of the replaced container that have not been given a meaning yet.
+struct ServerSettings<'a, 'r> {
+    /// By [`plain_name`], each with its name as written, and its value.
+    unread: BTreeMap<String, (String, String)>,
+    line: usize,
+    path: &'a str,
+    report: &'a mut Report<'r>,
+}
+
+impl<'a, 'r> ServerSettings<'a, 'r> {
+    fn read(line: usize, path: &'a str, service: &Node, report: &'a mut Report<'r>) -> Self {
+        let all = settings(service, report).into_iter();
+        let all = all.map(|(name, text)| (plain_name(&name), (name, text)));
+        ServerSettings {
+            unread: all.collect(),
+            line,
+            path,
+            report,
+        }
+    }
+
+    fn of_etcd(&mut self) -> BuiltinSettings {
+        // For etcd, zero means the default, and a negative number no quota.
+        let quota = self.number("QUOTA_BACKEND_BYTES", i64::MIN..=i64::MAX);
+        let quota = quota.filter(|bytes| *bytes != 0);
+        BuiltinSettings {
+            quota_bytes: quota.map(|bytes| u64::try_from(bytes).unwrap_or(1 << 50)),
+            ..BuiltinSettings::default()
+        }
+    }
+
+    fn of_kafka(&mut self) -> BuiltinSettings {
+        let mut defaults = BTreeMap::new();
+        for (name, setting, factor, least) in TOPIC_NUMBERS {
+            let most = match setting {
+                "segment.bytes" | "max.message.bytes" => i32::MAX.into(),
+                _ => i64::MAX,
+            };
+            let Some(number) = self.number(name, least..=most) else {
                 continue;
+            };
+            if setting == "max.message.bytes" && number > MESSAGE_BYTES_MAX {
+                let why = format!("{name}: a batch of records has at most 8 MiB here");
+                self.report.note(self.line, self.path, &why);
             }
-            _ => continue,
-        };
-        report.unsupported(line, path, &format!("{name}: {why}"));
+            let value = number.saturating_mul(factor).max(-1);
+            defaults.insert(setting.to_owned(), value.to_string());
+        }
+        for (name, setting, choices) in TOPIC_CHOICES {
+            let value = self.choice(name, choices);
+            defaults.extend(value.map(|value| (setting.to_owned(), value.to_owned())));
+        }
+
+        let partitions = self.number("NUM_PARTITIONS", 1..=i32::MAX.into());
+        let auto_create = self.choice("AUTO_CREATE_TOPICS_ENABLE", &["true", "false"]);
+        BuiltinSettings {
+            quota_bytes: None,
+            partitions: partitions.and_then(|count| count.try_into().ok()),
+            no_auto_create: auto_create == Some("false"),
+            topic_defaults: defaults,
+        }
+    }
+
+    fn number(&mut self, plain: &str, range: RangeInclusive<i64>) -> Option<i64> {
+        let (name, text) = self.unread.remove(plain)?;
+        let number = text.trim().parse().ok().filter(|it| range.contains(it));
+        if number.is_none() {
+            let why = format!("{name}: `{text}` is not a whole number in the allowed range");
+            self.report.error(self.line, self.path, &why);
+        }
+        number
+    }
+
+    fn choice(&mut self, plain: &str, choices: &[&'static str]) -> Option<&'static str> {
+        let (name, text) = self.unread.remove(plain)?;
+        let given = text.replace(' ', "");
+        let found = choices.iter().find(|it| it.eq_ignore_ascii_case(&given));
+        if found.is_none() {
+            let why = format!("{name}: `{text}` is not one of `{}`", choices.join("`, `"));
+            self.report.error(self.line, self.path, &why);
+        }
+        found.copied()
+    }
+
+    /// Refuses the settings without which records would be lost, or clients could not connect. A
+    /// note lists all others.
+    fn report_rest(self) {
+        const COMPACTED: &str = "a built-in service creates topics on first use, and would delete their records by age. Create compacted topics with a client, and remove this setting";
+        const PLAINTEXT: &str = "clients of a built-in service connect without TLS or SASL, and their worker encrypts the connection. Configure them for plaintext, and remove this setting";
+        for (plain, (name, text)) in self.unread {
+            let why = match plain.as_str() {
+                "CREATE_TOPICS" if text.contains("compact") => COMPACTED,
+                "SASL_ENABLED_MECHANISMS" | "SSL_KEYSTORE_FILENAME" | "SSL_KEYSTORE_LOCATION" => {
+                    PLAINTEXT
+                }
+                "LISTEN_CLIENT_URLS" if text.contains("https://") && !text.contains("http://") => {
+                    PLAINTEXT
+                }
+                _ => {
+                    let what = "these settings have no effect on a built-in service";
+                    self.report.note_item(what, &name);
+                    continue;
+                }
+            };
+            (self.report).unsupported(self.line, self.path, &format!("{name}: {why}"));
+        }
     }
 }
 
@@ -304,9 +435,9 @@ services:
     #[test]
     fn settings_that_data_or_clients_depend_on_are_refused() {
         for (setting, is_accepted) in [
-            ("KAFKA_LOG_RETENTION_HOURS=168", true),
-            ("KAFKA_LOG_RETENTION_HOURS=169", false),
-            ("KAFKA_CFG_LOG_RETENTION_MS=-1", false),
+            ("KAFKA_LOG_RETENTION_HOURS=169", true),
+            ("KAFKA_LOG_RETENTION_HOURS=week", false),
+            ("KAFKA_LOG_CLEANUP_POLICY=keep", false),
             ("KAFKA_CREATE_TOPICS=a:1:1", true),
             ("KAFKA_CREATE_TOPICS=a:1:1:compact", false),
             ("KAFKA_SASL_ENABLED_MECHANISMS=PLAIN", false),
@@ -318,6 +449,25 @@ services:
                 "{setting}"
             );
         }
+    }
+
+    #[test]
+    fn each_setting_has_an_effect_or_a_note() {
+        let kafka = "x-builtin: kafka, environment: {KAFKA_LOG_RETENTION_HOURS: 3, \
+            KAFKA_CFG_LOG_RETENTION_MINUTES: -1, KAFKA_NUM_PARTITIONS: 6, KAFKA_NUM_IO_THREADS: 2}";
+        let etcd = "x-builtin: etcd, command: 'etcd --quota-backend-bytes 5000 --name one'";
+        let file = pair(kafka, etcd).unwrap();
+        let settings = |name: &str| {
+            let spec = file.specs.iter().find(|spec| spec.name == name);
+            spec.unwrap().builtin_settings.clone()
+        };
+
+        assert_eq!(settings("s-a").topic_defaults["retention.ms"], "-1");
+        assert_eq!(settings("s-a").partitions, Some(6));
+        assert_eq!(settings("s-b").quota_bytes, Some(5_000));
+        let notes = file.notes.concat();
+        assert!(notes.contains("KAFKA_NUM_IO_THREADS") && notes.contains("--name"));
+        assert!(!notes.contains("RETENTION"), "{notes}");
     }
 
     #[test]

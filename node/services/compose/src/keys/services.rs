@@ -78,7 +78,8 @@ pub(super) fn read(
         report,
     };
     let fields = reading.report.map(&reading.path, node);
-    if let Some(builtin) = super::builtin::read(name, node, reading.report) {
+    if let Some((builtin, settings)) = super::builtin::read(name, node, reading.report) {
+        reading.spec.builtin_settings = settings;
         for (key, node) in fields {
             if super::builtin::KEPT.contains(&key.name.as_str()) {
                 reading.key(key, node);

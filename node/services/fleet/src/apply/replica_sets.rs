@@ -10,10 +10,12 @@
 
 use crate::records::Key;
 use crate::{Command, Fleet};
+use base::feature_level;
 use base::records::EntryContext;
 use base::types::{GroupId, NodeId, TaskId, WorkerId};
 use cluster_types::storage::{REPLICAS, ReplicaReport, ReplicaState};
 use scheduler::filter::Requirements;
+use scheduler::filter::may_store;
 use scheduler::model::{Status, Volume, Worker};
 use scheduler::replicas::{QUORUM, Redundancy, ReplicaSet, StorageNode};
 use service::status::Availability;
@@ -140,6 +142,9 @@ impl Fleet {
                 self.follow_volume(&mut set, at);
                 self.follow_reports(&mut set, at);
                 if !set.is_restored && set.promotion.is_none() {
+                    if at.feature_level >= feature_level::V0_3 {
+                        self.follow_constraints(&mut set);
+                    }
                     set.wanted = self.choose_replicas(&set);
                     self.update_targets(&mut set);
                     self.retire_replicas(&mut set);
@@ -317,6 +322,26 @@ impl Fleet {
             .filter(|_| set.promotion.is_none())
     }
 
+    /// Data outlives its services, and so must their constraints.
+    fn follow_constraints(&self, set: &mut ReplicaSet) {
+        if let Some(constraints) = self.constraints_of_volume(&set.volume) {
+            set.constraints = constraints;
+        } else if set.voters.is_empty() {
+            let volume = self.view.volumes.get(&set.volume);
+            let current = volume.and_then(|volume| self.view.replica_set(volume));
+            let inherited = current.into_iter().flat_map(|current| &current.constraints);
+            set.constraints.extend(inherited.cloned());
+        }
+    }
+
+    /// Those of all services that mount the volume. None if there is no such service.
+    pub(super) fn constraints_of_volume(&self, name: &str) -> Option<BTreeSet<String>> {
+        let mut users = self.volume_users(name).peekable();
+        users.peek()?;
+        let all = users.flat_map(|(service, _)| &service.current.spec.placement.constraints);
+        Some(all.cloned().collect())
+    }
+
     fn choose_replicas(&self, set: &ReplicaSet) -> BTreeSet<WorkerId> {
         let (view, joined) = (&self.view, self.joined_volumes(&set.volume));
         let (mut needs, mut labels) = (Vec::new(), Vec::new());
@@ -364,6 +389,7 @@ impl Fleet {
                 || is_new && storage.report.discarded.contains(&set.group)
                 || state == Some(ReplicaState::Failed) && !view.depends_on(set, id)
                 || !is_voter && (worker.storage_error.is_some() || storage.is_leaving)
+                || !is_voter && id != set.writer && !may_store(worker, &set.constraints)
             {
                 continue;
             }

@@ -4,9 +4,11 @@ use super::events::EventSubject;
 use super::transfers::conflict;
 use crate::Fleet;
 use base::error::Refusal;
+use base::feature_level;
 use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::{Index, Term, WorkerId};
 use cluster_types::storage::{REPLICAS, ReplicaState};
+use scheduler::filter::may_store;
 use scheduler::model::{Transfer, Volume};
 use scheduler::replicas::Redundancy;
 use service::Spec;
@@ -22,6 +24,27 @@ impl Fleet {
     /// Refuses a new replicated volume unless three workers, up or down, can have replicas.
     pub fn check_can_replicate(&self, volume: &str) -> Result<(), Refused> {
         self.check_storage_workers(volume, REPLICAS)
+    }
+
+    /// Refuses a new replicated volume whose services would allow fewer than three replicas.
+    fn check_constraints<'a>(
+        &self,
+        volume: &str,
+        constraints: impl IntoIterator<Item = &'a String> + Copy,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
+        let workers = self.view.workers.values();
+        let capable = workers.filter(|worker| worker.storage_error.is_none());
+        let allowed = capable
+            .filter(|worker| may_store(worker, constraints))
+            .count();
+        if allowed >= REPLICAS || at.feature_level < feature_level::V0_3 {
+            return Ok(());
+        }
+        conflict(format!(
+            "replicated volume {volume} needs three machines, and the constraints of its services \
+             allow {allowed}: relax them, or keep the volume local"
+        ))
     }
 
     pub(super) fn check_storage_workers(&self, volume: &str, needed: usize) -> Result<(), Refused> {
@@ -50,7 +73,11 @@ impl Fleet {
     }
 
     /// A service keeps its volumes when machines are lost, and a standby accepts any service.
-    pub(super) fn check_replicated_volumes(&self, spec: &Spec) -> Result<(), Refused> {
+    pub(super) fn check_replicated_volumes(
+        &self,
+        spec: &Spec,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
         let new = spec.volumes.iter().find(|mount| {
             mount.replicated && {
                 let volume = self.view.volumes.get(&mount.of_slot(1).volume);
@@ -58,7 +85,10 @@ impl Fleet {
             }
         });
         match new {
-            Some(mount) if !self.view.is_suspended => self.check_can_replicate(&mount.volume),
+            Some(mount) if !self.view.is_suspended => {
+                self.check_can_replicate(&mount.volume)?;
+                self.check_constraints(&mount.volume, &spec.placement.constraints, at)
+            }
             _ => Ok(()),
         }
     }
@@ -83,6 +113,8 @@ impl Fleet {
         volume.check_has_files().or_else(conflict)?;
         let size_bytes = if is_replicated {
             self.check_can_replicate(name)?;
+            let constraints = self.constraints_of_volume(name).unwrap_or_default();
+            self.check_constraints(name, &constraints, at)?;
             if self
                 .volume_users(name)
                 .any(|(user, mount)| !user.current.spec.can_replicate(mount))

@@ -13,7 +13,6 @@ use service::check::REPLICAS_MAX;
 use service::share::Resource;
 use service::spec::{Mode, Spec};
 
-const SERVICES_BYTES_MAX: u64 = Resource::ServiceMemory.limit();
 /// Memory of a task without its mounts and secrets, bytes.
 const TASK_BYTES: usize = 1_536;
 /// Memory of a mount or a secret's name besides its text, bytes.
@@ -56,15 +55,22 @@ impl Fleet {
             .values()
             .map(|service| self.bytes_of(service));
         let total = all.sum::<u64>() - before + after;
-        if total <= SERVICES_BYTES_MAX {
+        let limit = self.limit(Resource::ServiceMemory);
+        // If a smaller manager has lowered the limit, what runs must still be able to change.
+        if total <= limit || is_smaller && total <= Resource::ServiceMemory.limit() {
             return Ok(());
         }
+        let remedy = if limit < Resource::ServiceMemory.limit() {
+            "remove services, or give the smallest manager more memory"
+        } else {
+            "or remove services"
+        };
         let message = format!(
-            "service {} would take {} KiB on each manager, and all services {} MiB, more than {} (about 100,000 tasks): use fewer replicas, volumes or secrets, or remove services",
+            "service {} would take {} KiB on each manager, and all services {} MiB, more than {}: use fewer replicas, volumes or secrets, {remedy}",
             spec.name,
             after >> 10,
             total.div_ceil(1 << 20),
-            SERVICES_BYTES_MAX >> 20
+            limit >> 20
         );
         refuse(Refusal::Conflict, message)
     }

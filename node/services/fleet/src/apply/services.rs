@@ -23,7 +23,7 @@ impl Fleet {
         self.check_new_name(&spec.name)?;
         self.check_ownership(spec, at)?;
         self.check_volume_sizes(spec)?;
-        self.check_replicated_volumes(spec)?;
+        self.check_replicated_volumes(spec, at)?;
         self.check_service_size(spec, at)?;
 
         let id = self.insert_service(spec, at);
@@ -107,7 +107,7 @@ impl Fleet {
                 check_ramp(service, &spec)?;
             }
             self.check_volume_sizes(&spec)?;
-            self.check_replicated_volumes(&spec)?;
+            self.check_replicated_volumes(&spec, at)?;
             self.check_service_size(&spec, at)?;
             self.set_spec(id, spec, "service.updated", at);
         }

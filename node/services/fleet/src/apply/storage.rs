@@ -8,6 +8,7 @@ use base::types::{NodeId, TaskId, WorkerId};
 use cluster_types::storage::{DesiredState, Group, Peer, ReplicaState, StorageReport};
 use scheduler::model::Status;
 use scheduler::replicas::StorageNode;
+use service::share::Resource;
 use service::status::Availability;
 use std::collections::BTreeSet;
 use worker_protocol::assignment::Attachment;
@@ -52,8 +53,12 @@ impl Fleet {
             }
             if set.holders.contains(&node) {
                 let founders = set.founding.contains(&node).then(|| set.founders.clone());
+                let volume = self.view.volumes.get(&set.volume);
+                let stack = volume.and_then(|volume| volume.stack.as_deref());
                 desired.groups.push(Group {
                     id: set.group,
+                    stack: stack.unwrap_or_default().to_owned(),
+                    quota_bytes: stack.and_then(|stack| self.quota(stack, Resource::VolumeBytes)),
                     volume: set.volume.clone(),
                     is_partial: set.is_partial,
                     size_bytes: set.size_bytes,

@@ -138,6 +138,12 @@ fn take(test: &TestFleet, resource: Resource, stack: &str, step: u16) -> Command
         spec: member(stack, &format!("s{step}"), fields),
     };
     match resource {
+        Resource::Partitions
+        | Resource::VolumeBytes
+        | Resource::TopicBytes
+        | Resource::KeyBytes => {
+            unreachable!("the fleet has none")
+        }
         Resource::Services => service(json!({})),
         Resource::ServiceMemory => service(json!({ "replicas": 10_000 })),
         Resource::Ports => service(port(1_000 + step, "host")),
@@ -214,7 +220,7 @@ fn fill_as_admin(test: &mut TestFleet, resource: Resource) {
 
 #[test]
 fn a_stack_that_has_exhausted_a_limit_leaves_room_for_another() {
-    for resource in Resource::ALL {
+    for resource in Resource::OF_FLEET {
         let mut test = TestFleet::with_workers(&["w"]);
         test.keyring();
         fill_as_admin(&mut test, resource);
@@ -237,4 +243,15 @@ fn a_stack_that_has_exhausted_a_limit_leaves_room_for_another() {
 
         attempt("modest", 0).unwrap();
     }
+}
+
+#[test]
+fn services_take_at_most_half_of_the_smallest_memory_budget() {
+    let mut fleet = crate::Fleet::default();
+    let limits = [None, Some(4 << 20), Some(96 << 20), Some(1 << 30)].map(|budget| {
+        fleet.memory_budget = budget;
+        let usage = fleet.holdings(Resource::ServiceMemory).usage(Some("shop"));
+        (usage.limit >> 20, usage.share >> 20)
+    });
+    assert_eq!(limits, [(160, 80), (16, 8), (48, 24), (160, 80)]);
 }

@@ -462,3 +462,53 @@ fn a_conversion_ends_when_it_has_filled_two_disks() {
     }
     assert!(transfer_obstacle(&test).unwrap().contains("w2, w3"));
 }
+
+fn constrained(name: &str, constraint: &str) -> Spec {
+    let mut spec = replicated(name);
+    spec.placement.constraints = vec![constraint.to_owned()];
+    spec
+}
+
+#[test]
+fn no_replica_goes_to_an_excluded_worker_even_after_its_service_is_gone() {
+    for has_service in [true, false] {
+        let mut test = TestFleet::with_workers(&FOUR);
+        test.create(constrained("app", "node.hostname != w4"));
+        test.converge();
+        test.run_storage();
+        assert_eq!(test.current_replicas(), THREE);
+
+        if !has_service {
+            let name = "app".to_owned();
+            test.apply_ok(Command::ServiceRemove {
+                name,
+                condition: Default::default(),
+            });
+            test.converge();
+            test.report(1, State::Stopped);
+            test.converge();
+            assert!(test.cluster.fleet.service("app").is_none());
+        }
+        test.apply_ok(remove("w3", true));
+        test.run_storage();
+        assert_eq!(test.current_replicas(), ["w1", "w2"]);
+        assert_eq!(test.redundancy(), Redundancy::Degraded);
+    }
+}
+
+#[test]
+fn a_new_constraint_drops_no_replica_that_has_no_replacement() {
+    let mut test = TestFleet::with_replicas(&THREE);
+    test.create(constrained("picky", "node.hostname != w3"));
+    test.run_storage();
+    assert_eq!(test.current_replicas(), THREE);
+}
+
+#[test]
+fn a_new_replicated_volume_needs_three_allowed_workers() {
+    let mut test = TestFleet::with_workers(&THREE);
+    let spec = constrained("app", "node.hostname != w3");
+    let refused = test.run(Command::ServiceCreate { spec }).unwrap_err();
+    assert!(refused.message.contains("allow 2"), "{refused:?}");
+    test.create(constrained("app", "node.platform.arch == arm64"));
+}

@@ -161,7 +161,7 @@ fn secrets_count_towards_the_size_of_each_task() {
         test.create(large(number));
     }
     let spec = large(9);
-    test.refused(Command::ServiceCreate { spec }, "about 100,000 tasks");
+    test.refused(Command::ServiceCreate { spec }, "MiB, more than 160");
 }
 
 #[test]

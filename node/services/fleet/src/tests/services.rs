@@ -588,7 +588,7 @@ fn all_services_together_have_a_limit() {
     test.create(spec("last", 1));
     let spec = spec("more", 10_000);
     for command in [scale("last", 10_000), Command::ServiceCreate { spec }] {
-        let refusal = test.refused(command, "about 100,000 tasks");
+        let refusal = test.refused(command, "MiB, more than 160");
         assert_eq!(refusal, Refusal::Conflict);
     }
     test.apply_ok(scale("s0", 1));

@@ -10,10 +10,13 @@ use super::overlay;
 use super::store::{BLOBS, LAYERS, MANIFESTS, REFS, TMP, UNPACKED, USED_FILE};
 use super::store::{CachedImage, LayerRecord, RECORD_FILE, entry_name, scope};
 use super::store::{HELD_FILE, UPLOADS};
+use crate::files::space::Disk;
 use crate::image_cache::{Cache, DiskSpace, Image, ImagePriority, ImageUse, Trigger, held_uploads};
 use crate::process::remove_dir;
 use crate::tree::{self, Usage};
 use api_types::images::{ImageStatus, NodeImages, Pruned, StoredImage};
+use base::disk_space::Reserves;
+use base::knobs::Knobs;
 use base::sync::lock;
 use rt::Clock;
 use rustix::fs::{Mode, OFlags};
@@ -35,7 +38,6 @@ pub(super) struct Collector {
     dir: PathBuf,
     clock: Clock,
     pub(super) reserve_bytes: Option<u64>,
-    pub(super) manager_low_bytes: u64,
     pub(super) evictions: Arc<tokio::sync::Notify>,
     shared: Arc<Shared>,
 }
@@ -76,7 +78,6 @@ impl Collector {
             dir,
             clock,
             reserve_bytes: None,
-            manager_low_bytes: 0,
             evictions: Arc::default(),
             shared: Arc::default(),
         }
@@ -122,8 +123,12 @@ impl Collector {
             total: usage(stat.f_blocks, stat.f_files),
             free: usage(stat.f_bavail, stat.f_favail),
             reserve_bytes: self.reserve_bytes,
-            manager_low_bytes: self.manager_low_bytes,
+            reserves: Reserves::of_worker(&self.dir, Knobs::default().disk_low_bytes),
         })
+    }
+
+    pub(super) fn worker_disk(&self) -> io::Result<Disk> {
+        Disk::read(&self.dir, &self.dir, Knobs::default().disk_low_bytes)
     }
 
     /// Fails unless a pull may write `bytes`, if necessary after a collection.

@@ -1,39 +1,28 @@
 //! When images are collected, and what health says about a disk that is nearly full.
 
 use super::ContainerExecutor;
-use super::collector::Collector;
 use crate::executor::Executor;
 use crate::image_cache::{ImagePriority, Trigger};
-use crate::tree::{self, Usage};
+use crate::tree::Usage;
 use api_types::images::{NodeImages, Pruned};
 use base::error::{Code, Error};
 use base::sync::lock;
 use rt::Instant;
-use std::path::Path;
+use std::io;
 use std::time::Duration;
-use std::{fs, io};
 
 /// Time between collections on a disk that is not under pressure.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(600);
-/// Measuring reads every inode of the volumes. It pauses this many times as long as it took.
-const MEASURE_PAUSE_FACTOR: u32 = 20;
-/// The number of consumers that health names.
-const CONSUMERS_MAX: usize = 4;
 
 #[derive(Default)]
 pub(super) struct DiskWatch {
     next_collection: Instant,
-    next_measurement: Instant,
-    is_measuring: bool,
-    /// What uses the disk, while less than the reserve is free.
-    consumers: Option<String>,
+    is_too_full_for_pulls: bool,
 }
 
 impl ContainerExecutor {
-    /// Sets the free space that pulls leave; `None` derives it from the size of the disk and the
-    /// low-space mark of the machine's manager.
-    pub fn with_disk_reserve(mut self, bytes: Option<u64>, manager_low_bytes: u64) -> Self {
-        self.store.collector.manager_low_bytes = manager_low_bytes;
+    /// Sets the free space that pulls leave; `None` for that of [`base::disk_space`].
+    pub fn with_disk_reserve(mut self, bytes: Option<u64>) -> Self {
         self.store.collector.reserve_bytes = bytes;
         self
     }
@@ -54,39 +43,16 @@ impl ContainerExecutor {
             io::Result::Ok(collector.disk()?.shortfall(ImagePriority::Current, 0))
         });
         match collected.await {
-            Ok(Ok(shortfall)) if shortfall.bytes > 0 => self.measure_consumers(),
+            Ok(Ok(shortfall)) => lock(&self.disk_watch).is_too_full_for_pulls = shortfall.bytes > 0,
             Ok(Err(error)) => tracing::warn!(%error, "cannot delete unused images"),
-            _ => lock(&self.disk_watch).consumers = None,
+            Err(_) => {}
         }
-    }
-
-    fn measure_consumers(&self) {
-        let (mut watch, started) = (lock(&self.disk_watch), self.clock.now());
-        if started < watch.next_measurement || std::mem::replace(&mut watch.is_measuring, true) {
-            return;
-        }
-        let this = self.clone();
-        self.tasks.spawn(async move {
-            let (collector, dir) = (this.store.collector.clone(), this.dir.clone());
-            let io_thread = this.store.io_threads.open("disk-usage");
-            let found = io_thread
-                .run(move || consumers(&collector, &dir).ok())
-                .await;
-            let (mut watch, now) = (lock(&this.disk_watch), this.clock.now());
-            watch.next_measurement = now.plus(now.since(started) * MEASURE_PAUSE_FACTOR);
-            (watch.is_measuring, watch.consumers) = (false, found.ok().flatten());
-        });
     }
 
     pub(super) async fn disk_problem(self) -> Option<String> {
         let full = self.process.full_disk().await;
-        let Some(consumers) = lock(&self.disk_watch).consumers.clone() else {
-            return full;
-        };
-        let problem = full
-            .as_deref()
-            .unwrap_or("its disk is too full to pull images");
-        Some(format!("{problem}; used by {consumers}"))
+        let is_too_full = lock(&self.disk_watch).is_too_full_for_pulls;
+        full.or_else(|| is_too_full.then(|| "its disk is too full to pull images".to_owned()))
     }
 
     pub(super) async fn list_images(self) -> Result<NodeImages, Error> {
@@ -119,39 +85,4 @@ fn unreadable(error: impl std::fmt::Display) -> Error {
         Code::Overloaded,
         format!("cannot access the image store: {error}"),
     )
-}
-
-/// The largest consumers of the disk with the worker's directory `dir`.
-fn consumers(collector: &Collector, dir: &Path) -> io::Result<String> {
-    use std::os::unix::fs::MetadataExt;
-    let mut all = vec![
-        (collector.list()?.size_bytes, "images".to_owned()),
-        (
-            tree::usage(&dir.join("tasks")).bytes,
-            "container files and logs".to_owned(),
-        ),
-    ];
-    let device = fs::metadata(dir)?.dev();
-    for volume in fs::read_dir(dir.join("volumes"))
-        .into_iter()
-        .flatten()
-        .flatten()
-    {
-        // A volume with a size limit is a file, which is mounted on a directory.
-        if let Some(entry) = volume.metadata().ok().filter(|entry| entry.dev() == device) {
-            let bytes = tree::usage(&volume.path()).bytes.max(entry.blocks() * 512);
-            all.push((bytes, format!("volume {}", volume.file_name().display())));
-        }
-    }
-    let stat = rustix::fs::statvfs(dir)?;
-    let used = stat.f_blocks.saturating_sub(stat.f_bfree) * stat.f_frsize;
-    let own: u64 = all.iter().map(|(bytes, _)| bytes).sum();
-    all.push((
-        used.saturating_sub(own),
-        "files outside the worker".to_owned(),
-    ));
-    all.sort();
-    let largest = all.iter().rev().take(CONSUMERS_MAX);
-    let named = largest.map(|(bytes, name)| format!("{name} ({} MiB)", bytes >> 20));
-    Ok(Vec::from_iter(named).join(", "))
 }

@@ -1,5 +1,5 @@
-//! Takes disk space and inodes back from containers, as the kubelet does under disk pressure.
-//! Otherwise one task could stop the databases and the manager of its machine.
+//! Takes disk space and inodes back from containers, as the kubelet does under disk pressure. This
+//! is the last resort on a nearly full disk: `disk_usage` usually stops a stack earlier.
 //!
 //! A task's logs and its whole bundle count, whether its container runs or not, and so do deleted
 //! files that it keeps open. Volumes do not: their files are never deleted to make room.
@@ -35,6 +35,19 @@ const UNMEASURABLE: Usage = Usage {
 };
 /// A program that passes descriptors in earnest receives them within this many checks.
 const IN_FLIGHT_CHECKS: usize = 10_000;
+
+impl Usage {
+    pub(super) fn is_unmeasurable(self) -> bool {
+        self.bytes >= UNMEASURABLE.bytes
+    }
+}
+
+/// What becomes of the files that an evicted container has outside its volumes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Eviction {
+    WithFiles,
+    KeepFiles,
+}
 
 /// Keeps a bundle from being deleted while its container starts.
 #[derive(Clone, Default)]
@@ -113,12 +126,12 @@ impl ContainerExecutor {
             }
             Holding::Files => {
                 tracing::warn!(%task, amount, "the disk has only {shortage} left: evicting the container that has written most outside its volumes");
-                self.evict_task(task).await;
+                self.evict_task(task, Eviction::WithFiles).await;
             }
         }
     }
 
-    async fn evict_task(&self, task: TaskId) {
+    pub(super) async fn evict_task(&self, task: TaskId, eviction: Eviction) {
         let Ok(_no_start) = self.bundle_locks.of(task).try_lock_owned() else {
             return; // The next check finds it running.
         };
@@ -128,16 +141,17 @@ impl ContainerExecutor {
         let own = running.iter().find(|attempt| attempt.task == task);
         match own.and_then(|attempt| parse_handle(&attempt.handle)) {
             Some((key, process)) => {
-                lock(&self.evicted).insert(key);
+                lock(&self.evicted).insert(key, eviction);
                 self.signal_container(key, process, Signal::Kill).await;
             }
-            None => self.remove_bundle(task).await,
+            None if eviction == Eviction::WithFiles => self.remove_bundle(task).await,
+            None => {}
         }
     }
 
-    /// Whether an attempt that has ended was evicted. Then this deletes its files.
+    /// Whether an attempt that has ended was evicted for its files. Then this deletes them.
     pub(super) async fn end_eviction(&self, key: Key) -> bool {
-        let was_evicted = lock(&self.evicted).remove(&key);
+        let was_evicted = lock(&self.evicted).remove(&key) == Some(Eviction::WithFiles);
         if was_evicted {
             self.remove_bundle(key.task).await;
         }
@@ -153,7 +167,7 @@ impl ContainerExecutor {
 }
 
 /// `None` for a task that has no container.
-fn written_files(bundle: &Path, is_running: bool) -> Option<Usage> {
+pub(super) fn written_files(bundle: &Path, is_running: bool) -> Option<Usage> {
     let image: TaskImage = read_record(&bundle.join(RECORD_FILE)).ok()?;
     // Without an overlay, the bundle has a copy of the image, which a restart would need again.
     let initial = image

@@ -101,6 +101,15 @@ pub(super) fn unpack(
     unpack_into(file, &Stack::open(root, &[])?, is_root, budget, None)
 }
 
+/// Unpacks one layer with at most `bytes_max` in its files, without their owners.
+///
+/// # Errors
+///
+/// If the archive is invalid or too large, or a file cannot be written.
+pub fn unpack_layer(file: &Path, root: &Path, bytes_max: u64) -> io::Result<()> {
+    unpack(file, root, false, &mut Budget::new(bytes_max))
+}
+
 /// Follows the uncompressed archive of a layer that goes into the store.
 pub(super) struct Tap<'a> {
     pub(super) recorder: RefCell<Recorder>,

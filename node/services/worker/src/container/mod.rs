@@ -46,6 +46,7 @@ mod bundle;
 mod collector;
 mod copy;
 mod disk_pressure;
+mod disk_usage;
 mod download;
 mod eviction;
 mod exec;
@@ -98,6 +99,7 @@ use bundle::Bundle;
 use files::disk_error;
 pub(crate) use files::make_private;
 use key::{Key, handle, parse_handle};
+pub use layers::unpack_layer;
 use locks::{ImageLocks, Preparing};
 use oci::image;
 use rt::net::BoxFuture;
@@ -105,7 +107,7 @@ use rt::process::ContainerRuntime;
 use rt::processes::{Command, ExitInfo, Freezing, ProcessId, Usage};
 use rt::{Clock, Env, Images, Instant, IoThread, Processes, TaskGroup};
 use service::spec::{Health, HealthCheck};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -149,6 +151,7 @@ pub struct ContainerExecutor {
     store: Store,
     uploads: upload::Jobs,
     disk_watch: Arc<Mutex<disk_pressure::DiskWatch>>,
+    disk_usage: Arc<Mutex<disk_usage::Published>>,
     /// Whether overlay mounts work here. Tried with the first container.
     has_overlays: Arc<tokio::sync::OnceCell<bool>>,
     /// Tasks whose images are being prepared.
@@ -158,7 +161,7 @@ pub struct ContainerExecutor {
     /// Results of runtimes that ended before `wait` was called: a container may be short.
     early: Arc<Mutex<BTreeMap<ProcessId, ExitInfo>>>,
     /// Attempts that were killed for their files, until they have ended.
-    evicted: Arc<Mutex<BTreeSet<Key>>>,
+    evicted: Arc<Mutex<BTreeMap<Key, eviction::Eviction>>>,
     bundle_locks: eviction::BundleLocks,
     /// The worker's directory.
     dir: PathBuf,
@@ -199,6 +202,7 @@ impl ContainerExecutor {
             store,
             uploads: Arc::default(),
             disk_watch: Arc::default(),
+            disk_usage: Arc::default(),
             has_overlays: Arc::default(),
             preparing: Preparing::default(),
             tasks: env.tasks(),
@@ -660,6 +664,14 @@ impl Executor for ContainerExecutor {
 
     fn full_disk(&self) -> BoxFuture<'static, Option<String>> {
         Box::pin(self.clone().disk_problem())
+    }
+
+    fn watch_disk(&self) -> BoxFuture<'static, ()> {
+        Box::pin(self.clone().watch_disk_usage())
+    }
+
+    fn disk_account(&self) -> Option<api_types::usage::DiskAccount> {
+        self.last_disk_account()
     }
 
     fn free_space(&self) -> BoxFuture<'static, bool> {

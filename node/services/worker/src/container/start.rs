@@ -146,6 +146,7 @@ impl ContainerExecutor {
         image: &str,
     ) -> Result<ProcessHandle, ExecutorError> {
         let key = Key::new(assignment.task, attempt);
+        self.check_volume_space(&assignment)?;
         let _no_eviction = self.bundle_locks.of(key.task).lock_owned().await;
         self.prepare_container(&assignment, image).await?;
         self.limit_storage(key.task, assignment.spec.container.storage_bytes)

@@ -56,6 +56,10 @@ pub(crate) fn describe(task_dir: &Path, assignment: &Assignment) {
     }
 }
 
+pub(crate) fn stack_of(task_dir: &Path) -> Option<String> {
+    read_record(task_dir)?.stack
+}
+
 impl KeptLogs {
     pub(crate) fn new(env: &Env, worker_dir: &Path) -> Self {
         KeptLogs {

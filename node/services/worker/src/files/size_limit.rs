@@ -33,6 +33,8 @@ pub(crate) struct SizeLimits {
     pub(crate) io_thread: IoThread,
     /// The worker's directory.
     pub(crate) dir: PathBuf,
+    /// `Knobs::disk_low_bytes`.
+    pub(crate) low_bytes: u64,
 }
 
 /// The file with the file system of `dir`.

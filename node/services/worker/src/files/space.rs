@@ -4,10 +4,11 @@
 use crate::files::size_limit::image;
 use crate::files::volumes::FILES;
 use crate::tree::Usage;
-use std::fmt;
+use base::disk_space::Reserves;
 use std::path::Path;
+use std::{fmt, io};
 
-/// The space that should stay free is this share of a disk, percent,
+/// A file system is nearly full if less than this share is free, percent,
 const RESERVE_PERCENT: u64 = 5;
 /// and at most this, bytes.
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
@@ -16,8 +17,39 @@ const RESERVE_INODES_MAX: u64 = 1 << 16;
 /// A disk is full if less than this fraction of its reserve is free.
 const FULL_DIVISOR: u64 = 8;
 
-/// The free space and the reserve of the file system of `path`, bytes.
-pub(crate) fn free_and_reserve(path: &Path) -> Option<(u64, u64)> {
+/// A disk of the worker, bytes.
+#[derive(Clone, Copy)]
+pub(crate) struct Disk {
+    pub(crate) size: u64,
+    pub(crate) free: u64,
+    pub(crate) reserves: Reserves,
+}
+
+impl Disk {
+    /// The disk of `path`. `low_bytes` is `Knobs::disk_low_bytes`.
+    pub(crate) fn read(path: &Path, worker_dir: &Path, low_bytes: u64) -> io::Result<Disk> {
+        let stat = rustix::fs::statvfs(path)?;
+        Ok(Disk {
+            size: stat.f_blocks * stat.f_frsize,
+            free: stat.f_bavail * stat.f_frsize,
+            reserves: Reserves::of_worker(worker_dir, low_bytes),
+        })
+    }
+
+    /// Whether it is larger than its reserves. A smaller one cannot have a manager as well.
+    pub(crate) fn has_room_for_stacks(&self) -> bool {
+        self.size > self.reserves.stack_data(self.size)
+    }
+
+    /// The free space that stacks may use.
+    pub(crate) fn spare(&self) -> u64 {
+        self.free
+            .saturating_sub(self.reserves.stack_data(self.size))
+    }
+}
+
+/// The free space of the file system of `path`, and below how much it is nearly full, bytes.
+fn free_and_reserve(path: &Path) -> Option<(u64, u64)> {
     let stat = rustix::fs::statvfs(path).ok()?;
     let reserve = (stat.f_blocks * stat.f_frsize / 100 * RESERVE_PERCENT).min(RESERVE_BYTES_MAX);
     Some((stat.f_bavail * stat.f_frsize, reserve))

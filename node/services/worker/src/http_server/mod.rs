@@ -93,6 +93,15 @@ pub(crate) struct Server {
     pub(crate) crashes_ms: Vec<u64>,
     pub(crate) restart: Arc<RestartRequest>,
     pub(crate) history: history::History,
+    pub(crate) mounts: crate::mounts::Mounts,
+}
+
+impl Server {
+    fn disk_account(&self) -> api_types::usage::DiskAccount {
+        let mut account = self.executor.disk_account().unwrap_or_default();
+        account.full_volumes.extend(self.mounts.full_volumes());
+        account
+    }
 }
 
 /// Accepts connections on `listener` for as long as the worker runs.
@@ -255,7 +264,11 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
         ["v1", "usage"] => usage::measure(server)
             .await
             .map(|usage| json_answer(&json!(usage))),
-        ["v1", "usage", "node"] => Ok(json_answer(&json!(server.history.read(query)))),
+        ["v1", "usage", "node"] => {
+            let mut usage = server.history.read(query);
+            usage.disk = server.disk_account();
+            Ok(json_answer(&json!(usage)))
+        }
         ["v1", "traffic"] => traffic(server, query).await,
         ["v1", "tasks", id, "logs"] => logs(server, id, query, false).await,
         ["v1", "logs"] => Ok(json_answer(&json!(server.executor.kept_logs().await))),
@@ -330,7 +343,8 @@ async fn health(server: &Server) -> Result<HttpResponse, Error> {
         "reports_waiting": status.reports_waiting,
         "tasks": status.tasks.len(),
         "problems": problems,
-        "disk": full.or(status.unsaved),
+        "disk": full.or(status.unsaved).or_else(|| server.mounts.limit_problem()),
+        "disk_account": server.disk_account(),
         "unpublished": status.unpublished,
     });
     if let Some(message) = status.network {

@@ -40,7 +40,8 @@ impl Mounts {
         let mounted = |table: &Table| {
             let device = table.device(name)?;
             let is_usable = device.config().group == attachment.group
-                && state_of(device) == DeviceState::Mounted;
+                && state_of(device) == DeviceState::Mounted
+                && table.volumes[name].is_measured;
             is_usable.then(|| Arc::clone(device))
         };
         let mounting = self.until(|table| mounted(table).is_some());

@@ -12,11 +12,13 @@
 //! The main loop publishes its tasks in the `table`, and reads back the state of their volumes: a
 //! task starts only while they are mounted, and is killed when a mount is lost. A `supervisor` for
 //! each volume starts and ends devices through the `mounter`. A `hold` keeps a volume mounted for
-//! other users; `images` are its copies. `storage` connects the storage process to managers.
+//! other users; `images` are its copies. `space` limits how much it may hold. `storage` connects the storage
+//! process to managers.
 
 mod hold;
 mod images;
 mod mounter;
+mod space;
 mod storage;
 mod supervisor;
 mod table;
@@ -161,6 +163,27 @@ impl Mounts {
 
     pub(crate) fn states(&self) -> Vec<(TaskId, VolumeState)> {
         self.table.borrow().states()
+    }
+
+    /// The mounted volumes that the disks of their replicas let grow no further.
+    pub(crate) fn full_volumes(&self) -> Vec<String> {
+        let table = self.table.borrow();
+        let full = table
+            .volumes
+            .iter()
+            .filter(|(_, volume)| volume.is_out_of_space);
+        let names = full.filter_map(|(dir, _)| dir.rsplit_once('.'));
+        names.map(|(name, _copy)| name.to_owned()).collect()
+    }
+
+    /// Says so if a volume could fill the disks of its replicas.
+    pub(crate) fn limit_problem(&self) -> Option<String> {
+        let table = self.table.borrow();
+        let mut volumes = table.volumes.values();
+        let error = volumes.find_map(|volume| volume.limit_error.as_ref())?;
+        Some(format!(
+            "cannot limit the space of replicated volumes: {error}"
+        ))
     }
 
     /// Delays the report of an exit. Managers may respond to it by fencing this worker, which would

@@ -23,6 +23,15 @@ pub trait Mounter: Send + Sync {
         desired: Option<&'a DesiredState>,
     ) -> BoxFuture<'a, Result<StorageReport, String>>;
 
+    /// Reports the used space of a mounted volume, and returns how many more bytes it may hold. None
+    /// if no replica has responded.
+    fn available_space<'a>(
+        &self,
+        control: &'a mut Stream,
+        group: GroupId,
+        used_bytes: u64,
+    ) -> BoxFuture<'a, Result<Option<u64>, String>>;
+
     /// Makes plain images of the local replicas at one point in time, in the order of `groups`.
     /// They are deleted when `control` closes.
     fn copy_images<'a>(
@@ -71,6 +80,9 @@ pub trait Device: Send + Sync {
 
     /// Succeeds only if everything that was written to this mount is committed.
     fn sync(&self) -> Outcome<()>;
+
+    /// Makes the file system refuse to use more than this, with `ENOSPC`.
+    fn limit_space(&self, used_bytes_max: u64) -> Outcome<()>;
 
     /// Why the file system could not grow to the size of its volume.
     fn growth_error(&self) -> BoxFuture<'static, Option<String>> {

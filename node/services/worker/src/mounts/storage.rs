@@ -134,11 +134,11 @@ impl Link {
                 .replicas
                 .iter_mut()
                 .find(|replica| Some(replica.group) == group);
-            if let Some((replica, (available, total))) = replica.zip(volume.space) {
+            if let Some((replica, usage)) = replica.zip(volume.usage) {
                 replica.growth_error.clone_from(&volume.growth_error);
-                let block_bytes = replica.size_bytes.checked_div(total);
-                replica.used_bytes =
-                    block_bytes.map(|bytes| bytes * total.saturating_sub(available));
+                let scaled = u128::from(usage.used) * u128::from(replica.size_bytes);
+                let scaled = scaled.checked_div(usage.total.into());
+                replica.used_bytes = scaled.and_then(|bytes| bytes.try_into().ok());
             }
         }
     }

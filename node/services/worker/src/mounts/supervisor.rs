@@ -1,5 +1,6 @@
 //! Keeps one replicated volume mounted for as long as somebody needs it.
 
+use super::space::Limiter;
 use super::table::{Table, Volume};
 use super::{Device, DeviceConfig, DeviceState, Mounter, Mounts, RETRY_MIN, reaches};
 use futures::future::OptionFuture;
@@ -16,7 +17,7 @@ const LINGER: Duration = Duration::from_secs(5);
 const DEVICE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time to detach when the machine shuts down.
 pub(super) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
-const SPACE_INTERVAL: Duration = Duration::from_secs(5);
+const GROWTH_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct Supervisor {
     pub(super) mounts: Mounts,
@@ -85,11 +86,13 @@ impl Supervisor {
     }
 
     async fn supervise(&self, device: Arc<dyn Device>) -> bool {
+        let limiter = Limiter::new(&self.mounts, &*self.mounter, &self.name, &device);
         let served = tokio::select! {
             biased; // The device's own reason is the most precise.
             why = self.follow(&device) => Err(why),
             served = self.serve(&device) => served,
-            never = self.measure(&device) => match never {},
+            never = limiter.run() => match never {},
+            never = self.check_growth(&device) => match never {},
         };
         match &served {
             Ok(()) => self.detach(&device).await,
@@ -190,24 +193,16 @@ impl Supervisor {
         }
     }
 
-    async fn measure(&self, device: &Arc<dyn Device>) -> Infallible {
+    async fn check_growth(&self, device: &Arc<dyn Device>) -> Infallible {
         reaches(device, |state| *state == DeviceState::Mounted).await;
-        let io_thread = self.mounts.env.io_threads.open("volume-space");
         loop {
-            let path = self.mounts.path(&self.name);
-            let reading = io_thread.run(move || rustix::fs::statvfs(path).ok());
-            let space = reading
-                .await
-                .ok()
-                .flatten()
-                .map(|stat| (stat.f_bavail, stat.f_blocks));
             let growth_error = device.growth_error().await;
             self.mounts.table.send_if_modified(|table| {
                 let volume = table.volumes.entry(self.name.clone()).or_default();
-                (volume.space, volume.growth_error) = (space, growth_error);
+                volume.growth_error = growth_error;
                 false // Nobody waits for it.
             });
-            self.mounts.env.clock.sleep(SPACE_INTERVAL).await;
+            self.mounts.env.clock.sleep(GROWTH_INTERVAL).await;
         }
     }
 

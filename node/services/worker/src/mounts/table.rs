@@ -1,5 +1,6 @@
 //! Who needs which replicated volume, which are mounted, and what follows from both.
 
+use super::space::Usage;
 use super::{Device, DeviceState};
 use crate::task::Task;
 use crate::task::types::VolumeState;
@@ -47,8 +48,12 @@ pub(super) struct Volume {
     pub(super) registered: BTreeSet<TaskId>,
     /// Why the last device has ended.
     pub(super) failure: Option<String>,
-    /// Available and total blocks of the file system.
-    pub(super) space: Option<(u64, u64)>,
+    pub(super) usage: Option<Usage>,
+    /// Whether an attempt was made to limit its space. Nobody may write before that.
+    pub(super) is_measured: bool,
+    /// Whether the disks of its replicas let it grow no further.
+    pub(super) is_out_of_space: bool,
+    pub(super) limit_error: Option<String>,
     pub(super) growth_error: Option<String>,
 }
 
@@ -150,7 +155,8 @@ impl Table {
         let device = self
             .device(name)
             .filter(|device| device.config().group == attachment.group);
-        let may_start = volume.is_some_and(|volume| volume.registered.contains(&task))
+        let may_start = volume
+            .is_some_and(|volume| volume.is_measured && volume.registered.contains(&task))
             && attachment.generation > 0
             && !self.is_outdated(name);
         let failure = match device.map(state_of) {

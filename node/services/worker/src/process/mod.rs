@@ -281,6 +281,7 @@ impl ProcessExecutor {
             processes: self.processes.clone(),
             io_thread: self.io_thread.clone(),
             dir: self.dir.clone(),
+            low_bytes: base::knobs::Knobs::default().disk_low_bytes,
         }
     }
 

@@ -13,9 +13,10 @@
 )]
 
 use crate::files::size_limit::image;
-use crate::files::space::free_and_reserve;
+use crate::files::space::Disk;
 use crate::files::volumes::{FILES, MOUNTS};
 use crate::transfer::{Packer, Piece};
+use base::knobs::Knobs;
 use rustix::fs::{Mode, OFlags, copy_file_range, ioctl_ficlone};
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -35,9 +36,6 @@ const ALIGNMENT_BYTES: u64 = 4 << 10;
 const STEP_BYTES: u64 = 32 << 20;
 /// Bounds the memory of a spool to about 200 MiB.
 const BLOCKS_MAX: usize = 2 << 20;
-/// A spool leaves twice the disk's reserve free, and at least this: a manager on the same disk
-/// refuses writes at 256 MiB by default.
-const FREE_BYTES_MIN: u64 = 384 << 20;
 /// A spool of this size is allowed on any disk.
 const NEGLIGIBLE_BYTES: u64 = 4 << 20;
 
@@ -47,6 +45,7 @@ pub(super) type Check<'a> = &'a dyn Fn(Option<&File>) -> io::Result<()>;
 pub(super) struct Spool {
     file: File,
     dir: PathBuf,
+    worker_dir: PathBuf,
     has_reflinks: bool,
     bytes: u64,
     /// Where the first pass has put each block, by inode and offset. Only a hint: the final pass
@@ -78,6 +77,7 @@ impl Spool {
         Ok(Spool {
             file,
             dir,
+            worker_dir: volume.ancestors().nth(2).unwrap_or(volume).to_owned(),
             has_reflinks,
             bytes: 0,
             blocks: BTreeMap::new(),
@@ -189,10 +189,11 @@ impl Spool {
     /// Fails if the disk cannot spare this spool and `more` bytes.
     pub(super) fn check_space(&self, more: u64) -> io::Result<()> {
         let needed = self.bytes.saturating_add(more);
-        let Some((free, reserve)) = free_and_reserve(&self.dir) else {
+        let low_bytes = Knobs::default().disk_low_bytes;
+        let Ok(disk) = Disk::read(&self.dir, &self.worker_dir, low_bytes) else {
             return Ok(());
         };
-        let kept = FREE_BYTES_MIN.max(2 * reserve);
+        let (free, kept) = (disk.free, disk.reserves.images_and_backups());
         if needed <= NEGLIGIBLE_BYTES || free >= kept.saturating_add(more) {
             return Ok(());
         }

@@ -57,6 +57,7 @@ impl Dedicated {
         let (name, action) = (request.dir.clone(), request.action);
         let mut copies = std::mem::take(&mut self.copies);
         copies.dir.clone_from(&self.limits.dir);
+        copies.low_bytes = self.limits.low_bytes;
         copies.is_replicated = request.replicated.is_some();
         let hold = match (self.hold.take(), request.replicated) {
             (Some(hold), Some(_)) => {

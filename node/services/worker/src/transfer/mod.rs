@@ -26,7 +26,7 @@ mod tests;
 mod unpack;
 
 use crate::files::size_limit::{SizeLimits, image};
-use crate::files::space::shortages;
+use crate::files::space::{Disk, shortages};
 use crate::files::volumes::{self, CLOSED_MODE, FILES, IMPORTED, MOUNTS};
 use crate::mounts::Mounts;
 use crate::tree;
@@ -45,6 +45,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use unpack::Unpacker;
+pub use unpack::unpack_volume;
 use worker_protocol::volume::{Action, PART_BYTES_MAX, Progress, Read, Request, Write};
 
 const QUEUE_LEN_MAX: usize = 16;
@@ -210,6 +211,7 @@ async fn serve(mut queue: mpsc::Receiver<Job>, clock: Clock, limits: SizeLimits)
 struct Copies {
     /// The worker's directory.
     dir: PathBuf,
+    low_bytes: u64,
     /// Replicated copies have no records on this disk, and the caller mounts and syncs them.
     is_replicated: bool,
     /// The first one is the next to be dropped.
@@ -332,8 +334,19 @@ impl Copies {
         Ok(Progress::COMPLETE)
     }
 
-    /// A new copy must not take the last space of running tasks.
+    /// A new copy must not take the last space of running tasks. A replicated one has its own limit.
     fn check_space(&self) -> io::Result<()> {
+        if self.is_replicated {
+            return Ok(());
+        }
+        if let Ok(disk) = Disk::read(&self.parent(), &self.dir, self.low_bytes)
+            && disk.has_room_for_stacks()
+            && disk.spare() < disk.reserves.divided_bytes(disk.size) / 2
+        {
+            let free = disk.free >> 20;
+            let message = format!("the worker's disk has only {free} MiB left");
+            return Err(io::Error::other(message));
+        }
         match shortages(&self.parent()).first() {
             Some(free) => Err(io::Error::other(format!(
                 "the worker's disk has only {free} left"

@@ -52,6 +52,17 @@ struct NewFile {
     stored_bytes: u64,
 }
 
+/// Unpacks a whole archive of a volume into the empty directory `top`.
+///
+/// # Errors
+///
+/// If the archive is invalid or incomplete, or a file cannot be written.
+pub fn unpack_volume(archive: &[u8], top: &Path) -> io::Result<()> {
+    let mut unpacker = Unpacker::new(top)?;
+    unpacker.add(archive)?;
+    unpacker.finish()
+}
+
 impl Unpacker {
     pub(super) fn new(top: &Path) -> io::Result<Self> {
         Ok(Unpacker {

@@ -204,7 +204,7 @@ impl Groups {
     /// `before` is zero for a new member.
     fn check_room(&self, name: &str, bytes: usize, before: usize) -> Result<(), ErrorCode> {
         match self.consumer_group(name) {
-            None if self.is_full() => Err(ErrorCode::CoordinatorNotAvailable),
+            None if self.is_full_for(name) => Err(ErrorCode::CoordinatorNotAvailable),
             Some(group) if before == 0 && group.members.len() >= self.options.members_max => {
                 Err(ErrorCode::GroupMaxSizeReached)
             }

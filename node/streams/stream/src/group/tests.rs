@@ -287,6 +287,30 @@ fn the_memory_of_members_is_limited() {
 }
 
 #[test]
+fn a_stack_leaves_half_of_the_groups_and_of_their_memory_to_others() {
+    for (bytes, expected) in [(1, 5), (9_000, 2)] {
+        let options = Options {
+            groups_max: 10,
+            bytes_max: 50_000,
+            ..Options::default()
+        };
+        let mut groups = Groups::new(options, 1);
+        let mut is_accepted = |stack: &str, number: usize| {
+            let request = Join {
+                group: format!("_stack.{stack}.kafka.{number}"),
+                protocols: vec![("range".to_owned(), vec![0; bytes].into())],
+                ..join("", None)
+            };
+            groups.join(request, 1, 0).is_empty()
+        };
+
+        let accepted = (0..10).filter(|number| is_accepted("hog", *number));
+        assert_eq!(accepted.count(), expected);
+        assert!(is_accepted("shop", 0));
+    }
+}
+
+#[test]
 fn a_member_without_a_rebalance_timeout_has_time_for_its_assignment() {
     let mut groups = groups();
     let request = Join {

@@ -49,6 +49,7 @@ impl Streams {
             replicas,
             partitions: groups.collect(),
             settings: settings.clone(),
+            inherited: BTreeSet::new(),
             restored_ms: None,
         };
         self.topics.insert(name.to_owned(), topic);
@@ -113,12 +114,42 @@ impl Streams {
     ) -> Result<(), Refused> {
         self.check_set(name, settings).map_err(refused)?;
         let mut topic = self.topic(name).map_err(refused)?.clone();
+        let is_unchanged = |name: &String| settings.get(name) == topic.settings.get(name);
+        topic.inherited = topic
+            .inherited
+            .iter()
+            .filter(|name| is_unchanged(name))
+            .cloned()
+            .collect();
         topic.settings = settings.clone();
         self.topics.insert(name.to_owned(), topic);
         self.mark_dirty(Key::Topic(name.to_owned()));
         let message = format!("settings of topic {name} changed");
         self.emit("topic.updated", message, at);
         Ok(())
+    }
+
+    /// Gives a topic those of the `defaults` that it does not override, in place of earlier ones.
+    /// Does nothing if they contradict its own settings.
+    pub fn inherit_settings(&mut self, name: &str, defaults: &BTreeMap<String, String>) {
+        let Some(old) = self.topics.get(name) else {
+            return;
+        };
+        let mut topic = old.clone();
+        for setting in std::mem::take(&mut topic.inherited) {
+            topic.settings.remove(&setting);
+        }
+        for (setting, value) in defaults {
+            if !topic.settings.contains_key(setting) {
+                topic.settings.insert(setting.clone(), value.clone());
+                topic.inherited.insert(setting.clone());
+            }
+        }
+
+        if topic != *old && self.check_set(name, &topic.settings).is_ok() {
+            self.topics.insert(name.to_owned(), topic);
+            self.mark_dirty(Key::Topic(name.to_owned()));
+        }
     }
 
     /// Refuses a command that would undo a change of settings that its sender has not seen.

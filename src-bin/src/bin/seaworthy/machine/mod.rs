@@ -111,20 +111,6 @@ pub(crate) async fn follow_address(worker_dir: &Path, listen: &str) -> Result<()
     }
 }
 
-/// The low-space mark of the manager beside `worker_dir`, if an operator has set one.
-pub(crate) fn manager_low_bytes(worker_dir: &Path) -> Option<u64> {
-    let text = fs::read_to_string(worker_dir.with_file_name("node.toml")).ok()?;
-    let sources = base::config::Sources {
-        file: Some((String::new(), text)),
-        ..Default::default()
-    };
-    base::config::load(&sources)
-        .ok()?
-        .config
-        .storage
-        .disk_low_bytes
-}
-
 fn record_of_unit(worker_dir: &Path) -> Option<Record> {
     let dir = worker_dir
         .parent()

@@ -188,6 +188,12 @@ impl Device for LocalDevice {
         outcome(async move { handle.sync().await })
     }
 
+    fn limit_space(&self, used_bytes_max: u64) -> Outcome<()> {
+        let mount = self.handle.options().paths.mount.clone();
+        let limit = move || kernel_device::limit_space(&mount, used_bytes_max);
+        outcome(async move { tokio::task::spawn_blocking(limit).await? })
+    }
+
     fn growth_error(&self) -> BoxFuture<'static, Option<String>> {
         let handle = Arc::clone(&self.handle);
         Box::pin(async move { handle.growth_error().await })

@@ -3,6 +3,7 @@
 //! commands.
 
 mod access;
+mod builtin_topics;
 mod random;
 
 use crate::cluster::EVENTS_MAX;

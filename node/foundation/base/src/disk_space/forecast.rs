@@ -1,6 +1,6 @@
 //! Estimates when the disk will be full, from the free space of the last day.
 
-use rt::Instant;
+use crate::time::Instant;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ const FORECAST_MAX: Duration = Duration::from_hours(24 * 365);
 
 /// Samples of the free space, the oldest first.
 #[derive(Default)]
-pub(crate) struct DiskForecast(VecDeque<(Instant, u64)>);
+pub struct Forecast(VecDeque<(Instant, u64)>);
 
-impl DiskForecast {
-    pub(crate) fn add(&mut self, now: Instant, free_bytes: u64) {
+impl Forecast {
+    pub fn add(&mut self, now: Instant, free_bytes: u64) {
         if self
             .0
             .back()
@@ -38,7 +38,7 @@ impl DiskForecast {
 
     /// When the disk will be full if it fills as on the last day. None: it does not fill, or nobody
     /// knows yet.
-    pub(crate) fn full_in(&self, now: Instant, free_bytes: u64) -> Option<Duration> {
+    pub fn full_in(&self, now: Instant, free_bytes: u64) -> Option<Duration> {
         let (began, free_before) = self.0.front()?;
         let (age, lost) = (now.since(*began), free_before.checked_sub(free_bytes)?);
         if age < AGE_MIN || lost == 0 {
@@ -56,9 +56,9 @@ mod tests {
 
     #[test]
     fn the_rate_of_the_last_day_counts() {
-        let start = rt::real::env("test").unwrap().clock.now();
+        let start = Instant::default();
         let at = |hours: u64| start.plus(Duration::from_hours(hours));
-        let mut forecast = DiskForecast::default();
+        let mut forecast = Forecast::default();
         assert_eq!(forecast.full_in(at(0), 1_000), None);
         // It fills fast for a day, then by 10 bytes an hour.
         for hour in 0..24 {

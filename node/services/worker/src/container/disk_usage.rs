@@ -1,0 +1,368 @@
+//! Measures who uses the worker's disk, and stops a stack that exceeds its space there.
+//!
+//! Local volumes and container files are plain directories, so a write to them cannot be refused.
+//! Instead, once a stack has overdrawn its account in the [`Ledger`], what has grown most is
+//! stopped: logs are deleted, a container is evicted with its files, or the tasks of a volume are
+//! killed. The files of a volume are never deleted.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "files below the worker's directory; runs on an I/O thread"
+)]
+
+use super::ContainerExecutor;
+use super::collector::Collector;
+use super::eviction::{Eviction, written_files};
+use crate::executor::Executor;
+use crate::files::space::Disk;
+use crate::files::{kept_logs, logs};
+use crate::process::temporary_error;
+use crate::task::types::ExecutorError;
+use crate::tree;
+use api_types::usage::{DiskAccount, DiskUse, DiskUseKind};
+use base::disk_space::{Forecast, Holding, Ledger};
+use base::sync::lock;
+use base::types::TaskId;
+use rt::Instant;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use worker_protocol::assignment::Assignment;
+
+/// How often the free space is read. A fast writer takes hundreds of megabytes in a second.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(30);
+/// Measuring reads every inode. Unless the disk fills up, the pause is this many times as long.
+const MEASURE_PAUSE_FACTOR: u32 = 100;
+/// Something is stopped only if it has grown by this fraction of `Reserves::low_bytes`, so that
+/// the other services of the stack go on.
+const GROWTH_DIVISOR: u64 = 8;
+/// Health and the web UI list only the largest users.
+const USERS_MAX: usize = 50;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Item {
+    Logs(TaskId),
+    Files(TaskId),
+    /// By the name of its directory.
+    Volume(String),
+}
+
+#[derive(Default)]
+struct Measurement {
+    holdings: BTreeMap<Item, Holding>,
+    /// The running tasks that can write to each volume.
+    writers: BTreeMap<String, BTreeSet<TaskId>>,
+    image_bytes: u64,
+}
+
+/// What others read of the last measurement.
+#[derive(Default)]
+pub(super) struct Published {
+    account: Option<DiskAccount>,
+    /// The volumes whose tasks were stopped, and may not start, with their stacks.
+    blocked: BTreeMap<String, String>,
+}
+
+#[derive(Default)]
+struct Watch {
+    ledger: Ledger<Item>,
+    last: Measurement,
+    /// By how much each item has grown since the disk became tight, or since it was stopped.
+    growth: BTreeMap<Item, u64>,
+    forecast: Forecast,
+    /// The free space at the last measurement.
+    free_bytes: u64,
+    next_measurement: Instant,
+}
+
+impl Watch {
+    fn is_due(&self, disk: &Disk, now: Instant) -> bool {
+        let divided = disk.reserves.divided_bytes(disk.size);
+        let was_tight = self.ledger.is_tight();
+        let is_near = was_tight || disk.spare() < 2 * divided;
+        let has_changed = disk.free.abs_diff(self.free_bytes) > divided / 16;
+        now >= self.next_measurement || is_near && has_changed
+    }
+
+    fn record(&mut self, disk: &Disk, mut new: Measurement) {
+        for (item, holding) in &mut new.holdings {
+            let old = self.last.holdings.get(item);
+            // A volume stays with its stack after its tasks have ended.
+            if let Some(old) = old.filter(|_| holding.stack.is_empty()) {
+                holding.stack.clone_from(&old.stack);
+            }
+            let grown = self.growth.entry(item.clone()).or_default();
+            *grown = (*grown + holding.bytes).saturating_sub(old.map_or(0, |old| old.bytes));
+        }
+
+        let is_first = self.free_bytes == 0;
+        let holdings = new.holdings.clone();
+        self.ledger
+            .update(disk.reserves, disk.size, disk.free, holdings);
+        let is_counted = self.ledger.is_tight() && !is_first;
+        self.growth
+            .retain(|item, _| is_counted && new.holdings.contains_key(item));
+        self.free_bytes = disk.free.max(1);
+        self.last = new;
+    }
+
+    /// What to stop now: of each overdrawn stack, the item that has grown most.
+    fn take_offenders(&mut self, growth_min: u64) -> Vec<(Item, String)> {
+        let mut largest = BTreeMap::<&str, (u64, &Item)>::new();
+        for (item, holding) in &self.last.holdings {
+            let grown = self.growth.get(item).copied().unwrap_or(0);
+            if grown >= growth_min && self.ledger.is_overdrawn(&holding.stack) {
+                let known = largest.entry(&holding.stack).or_insert((grown, item));
+                *known = (*known).max((grown, item));
+            }
+        }
+
+        let mut offenders = Vec::new();
+        for (stack, (_, item)) in largest {
+            self.growth.remove(item);
+            offenders.push((item.clone(), stack.to_owned()));
+        }
+        offenders
+    }
+
+    fn users(&self) -> Vec<DiskUse> {
+        let mut sums = BTreeMap::from([(("", DiskUseKind::Images, ""), self.last.image_bytes)]);
+        for (item, holding) in &self.last.holdings {
+            let (kind, name) = match item {
+                Item::Logs(_) | Item::Files(_) => (DiskUseKind::Containers, ""),
+                Item::Volume(dir) => (DiskUseKind::Volume, volume_name(dir)),
+            };
+            *sums.entry((&holding.stack, kind, name)).or_default() += holding.bytes;
+        }
+
+        let users = sums
+            .into_iter()
+            .map(|((stack, kind, name), bytes)| DiskUse {
+                stack: stack.to_owned(),
+                kind,
+                name: name.to_owned(),
+                bytes,
+            });
+        let mut users = Vec::from_iter(users);
+        users.sort_by_key(|user| std::cmp::Reverse(user.bytes));
+        users.truncate(USERS_MAX);
+        users
+    }
+}
+
+impl ContainerExecutor {
+    pub(super) async fn watch_disk_usage(self) {
+        let io_thread = self.store.io_threads.open("disk-usage");
+        let mut watch = Watch::default();
+        loop {
+            self.clock.sleep(CHECK_INTERVAL).await;
+            let collector = self.store.collector.clone();
+            let Ok(Ok(disk)) = io_thread.run(move || collector.worker_disk()).await else {
+                continue;
+            };
+            let began = self.clock.now();
+            watch.forecast.add(began, disk.spare());
+            if !watch.is_due(&disk, began) {
+                self.publish_disk(&watch, &disk);
+                continue;
+            }
+
+            let tasks = self.measured_tasks().await;
+            let (collector, dir) = (self.store.collector.clone(), self.dir.clone());
+            let measuring = io_thread.run(move || {
+                let measurement = measure(&collector, &dir, &tasks);
+                collector.worker_disk().map(|disk| (disk, measurement))
+            });
+            let Ok(Ok((disk, measurement))) = measuring.await else {
+                continue;
+            };
+            let pause = self.clock.now().since(began) * MEASURE_PAUSE_FACTOR;
+            watch.next_measurement = self.clock.now().plus(pause.max(MEASURE_INTERVAL));
+            watch.record(&disk, measurement);
+
+            // On a disk without any space for stacks, only the last resort in `eviction` applies.
+            if disk.has_room_for_stacks() {
+                let growth_min = disk.reserves.low_bytes / GROWTH_DIVISOR;
+                for (item, stack) in watch.take_offenders(growth_min) {
+                    self.stop_growth(item, stack, &watch.last).await;
+                }
+            }
+            self.publish_disk(&watch, &disk);
+        }
+    }
+
+    pub(super) fn last_disk_account(&self) -> Option<DiskAccount> {
+        lock(&self.disk_usage).account.clone()
+    }
+
+    /// Refuses a task that would go on filling a volume. A one-off run can still delete its files.
+    pub(super) fn check_volume_space(&self, assignment: &Assignment) -> Result<(), ExecutorError> {
+        let published = lock(&self.disk_usage);
+        let mut mounts = assignment.spec.volumes.iter();
+        let blocked = mounts.find(|mount| {
+            !mount.read_only
+                && (published.blocked).contains_key(&assignment.volume_dir(&mount.volume))
+        });
+        match blocked {
+            Some(mount) if assignment.spec.one_off.is_none() => Err(temporary_error(format!(
+                "volume {} has used up its stack's space on this worker's disk: delete files with `seaworthy run`, or add space",
+                mount.volume
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    async fn measured_tasks(&self) -> Vec<MeasuredTask> {
+        let running = self.running_containers().await.unwrap_or_default();
+        let tasks = self.tasks_with_data().await.into_iter();
+        let tasks = tasks.map(|id| MeasuredTask {
+            id,
+            dir: self.process.task_dir(id),
+            bundle: self.bundle(id),
+            is_running: running.iter().any(|attempt| attempt.task == id),
+        });
+        tasks.collect()
+    }
+
+    async fn stop_growth(&self, item: Item, stack: String, measurement: &Measurement) {
+        match item {
+            Item::Logs(task) => {
+                tracing::warn!(%task, stack, "a stack has used up its disk space: deleting logs");
+                let dir = self.process.task_dir(task);
+                let freeing = (self.process.io_thread).run(move || logs::free_space_of(&[dir]));
+                freeing.await.ok();
+            }
+            Item::Files(task) => {
+                tracing::warn!(%task, stack, "a stack has used up its disk space: evicting the container");
+                self.evict_task(task, Eviction::WithFiles).await;
+            }
+            Item::Volume(dir) => {
+                let Some(writers) = measurement.writers.get(&dir) else {
+                    return;
+                };
+                tracing::warn!(
+                    volume = dir,
+                    stack,
+                    "a stack has used up its disk space: stopping the tasks of a volume"
+                );
+                lock(&self.disk_usage).blocked.insert(dir, stack);
+                for task in writers {
+                    self.evict_task(*task, Eviction::KeepFiles).await;
+                }
+            }
+        }
+    }
+
+    fn publish_disk(&self, watch: &Watch, disk: &Disk) {
+        let mut published = lock(&self.disk_usage);
+        published.blocked.retain(|dir, stack| {
+            let exists = watch.last.holdings.contains_key(&Item::Volume(dir.clone()));
+            exists && watch.ledger.is_overdrawn(stack)
+        });
+
+        let full_in = watch.forecast.full_in(self.clock.now(), disk.spare());
+        let blocked = published.blocked.keys();
+        published.account = Some(DiskAccount {
+            size_bytes: disk.size,
+            free_bytes: disk.free,
+            spare_bytes: disk.spare(),
+            is_tight: disk.spare() < disk.reserves.divided_bytes(disk.size),
+            full_in_s: full_in.map(|left| left.as_secs()),
+            users: watch.users(),
+            full_volumes: blocked.map(|dir| volume_name(dir).to_owned()).collect(),
+        });
+    }
+}
+
+struct MeasuredTask {
+    id: TaskId,
+    dir: PathBuf,
+    bundle: PathBuf,
+    is_running: bool,
+}
+
+fn measure(collector: &Collector, dir: &Path, tasks: &[MeasuredTask]) -> Measurement {
+    let volumes_dir = dir.join("volumes");
+    let mut found = Measurement {
+        image_bytes: collector.list().map_or(0, |images| images.size_bytes),
+        ..Measurement::default()
+    };
+    let holding = |stack: &str, bytes| Holding {
+        stack: stack.to_owned(),
+        bytes,
+        ..Holding::default()
+    };
+
+    let mut stacks = BTreeMap::new();
+    for task in tasks {
+        let stack = kept_logs::stack_of(&task.dir).unwrap_or_default();
+        let files = written_files(&task.bundle, task.is_running).unwrap_or_default();
+        // What cannot be measured is left to `eviction`.
+        let files = if files.is_unmeasurable() {
+            0
+        } else {
+            files.bytes
+        };
+        let logs = logs::bytes_of(&task.dir);
+        (found.holdings).insert(Item::Files(task.id), holding(&stack, files));
+        (found.holdings).insert(Item::Logs(task.id), holding(&stack, logs));
+
+        for volume in writable_volumes(&task.bundle, &volumes_dir) {
+            stacks.insert(volume.clone(), stack.clone());
+            if task.is_running {
+                found.writers.entry(volume).or_default().insert(task.id);
+            }
+        }
+    }
+
+    let device = fs::metadata(dir).map(|dir| dir.dev()).ok();
+    for entry in fs::read_dir(&volumes_dir).into_iter().flatten().flatten() {
+        // A volume with a size limit is a file, which is mounted on a directory.
+        let Some(metadata) = entry
+            .metadata()
+            .ok()
+            .filter(|own| Some(own.dev()) == device)
+        else {
+            continue;
+        };
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let name = name.strip_suffix(".img").unwrap_or(&name);
+        let stack = stacks.get(name).map_or("", String::as_str);
+        let known = found.holdings.entry(Item::Volume(name.to_owned()));
+        known.or_insert(holding(stack, 0)).bytes += tree::usage(&entry.path())
+            .bytes
+            .max(metadata.blocks() * 512);
+    }
+    found
+}
+
+/// The directories in `volumes_dir` that the container of `bundle` has mounted for writing.
+fn writable_volumes(bundle: &Path, volumes_dir: &Path) -> Vec<String> {
+    #[derive(serde::Deserialize)]
+    struct Mount {
+        source: PathBuf,
+        #[serde(default)]
+        options: Vec<String>,
+    }
+    #[derive(serde::Deserialize)]
+    struct Config {
+        mounts: Vec<Mount>,
+    }
+
+    let json = fs::read(bundle.join("config.json")).unwrap_or_default();
+    let mounts = serde_json::from_slice(&json).map_or(Vec::new(), |config: Config| config.mounts);
+    let writable = mounts
+        .iter()
+        .filter(|mount| !mount.options.iter().any(|option| option == "ro"));
+    let names =
+        writable.filter_map(|mount| mount.source.strip_prefix(volumes_dir).ok()?.iter().next());
+    names
+        .map(|name| name.to_string_lossy().into_owned())
+        .collect()
+}
+
+fn volume_name(dir: &str) -> &str {
+    dir.rsplit_once('.').map_or(dir, |(name, _copy)| name)
+}
