@@ -13,12 +13,15 @@
 )]
 
 pub mod disk;
+pub mod images;
 pub mod manager;
 pub mod text;
+pub mod traffic;
 pub mod wire;
 pub mod witness;
 
 use std::sync::LazyLock;
+use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
 /// A name, and its function.
@@ -27,17 +30,27 @@ pub type Target = (&'static str, fn(&[u8]) -> bool);
 pub const TARGETS: &[Target] = &[
     ("backups", disk::backups),
     ("balancer", wire::balancer),
+    ("blocks", wire::blocks),
     ("compose", text::compose),
     ("config", text::config),
     ("dns", wire::dns),
     ("etcd", manager::etcd),
+    ("http2", manager::http2),
     ("http_json", text::http_json),
     ("kafka", manager::kafka),
+    ("layers", images::layers),
+    ("manifests", images::manifests),
     ("peer", wire::peer),
+    ("routes", traffic::routes),
     ("segments", disk::segments),
+    ("tunnels", traffic::tunnels),
+    ("volume_archives", images::volume_archives),
     ("wal_files", disk::wal_files),
     ("witness", witness::witness),
 ];
+
+/// Some requests get no answer, or wait for an event. libFuzzer does not wait for those.
+const WAIT_MAX: Duration = Duration::from_millis(if cfg!(fuzzing) { 10 } else { 1_000 });
 
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     let runtime = Builder::new_current_thread().enable_all().build();

@@ -4,7 +4,7 @@
 //! libFuzzer saves: then its message and stack say what has happened.
 
 use crate::disk::repaired_batch;
-use crate::{RUNTIME, parts};
+use crate::{RUNTIME, WAIT_MAX, parts};
 use base::config::Config;
 use base::knobs::Knobs;
 use bytes::Bytes;
@@ -13,11 +13,8 @@ use kafka::messages::records::{ProducePartition, ProduceRequest, ProduceTopic};
 use kafka::wire::{Wire, Writer};
 use rt::Env;
 use std::sync::LazyLock;
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Some requests get no answer, or wait for an event. libFuzzer does not wait for those.
-const WAIT_MAX: Duration = Duration::from_millis(if cfg!(fuzzing) { 10 } else { 1_000 });
 /// Further parts of an input are ignored.
 const REQUESTS_MAX: usize = 8;
 
@@ -129,6 +126,28 @@ pub fn etcd(input: &[u8]) -> bool {
             .await
             .ok()?;
         stream.read_u8().await.ok().map(drop)
+    })
+}
+
+/// Each part is what follows the preface on a connection to the etcd port: frames of HTTP/2, whose
+/// header blocks are rewritten before they are parsed.
+pub fn http2(input: &[u8]) -> bool {
+    const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+    const HEADERS: u8 = 1;
+    send_all(input, async |manager, frames| {
+        let address = manager.running.etcd_address.as_ref()?;
+        let mut stream = manager.env.net.connect(address).await.ok()?;
+        stream.write_all(&[PREFACE, frames].concat()).await.ok()?;
+        loop {
+            let mut head = [0; 9];
+            stream.read_exact(&mut head).await.ok()?;
+            if head[3] == HEADERS {
+                return Some(());
+            }
+            let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
+            let mut payload = vec![0; length as usize];
+            stream.read_exact(&mut payload).await.ok()?;
+        }
     })
 }
 

@@ -117,3 +117,32 @@ pub fn balancer(input: &[u8]) -> bool {
     }
     is_valid
 }
+
+/// Each part is a command for one volume. Only an applied one changes it, and only within its size.
+pub fn blocks(input: &[u8]) -> bool {
+    use block::protocol::{Operation, Request, Response};
+    let (mut header, mut is_written) = (block::Header::default(), false);
+    for part in crate::parts(input) {
+        decoded::<Response>(part);
+        if let Ok(Some(Operation::Read(read))) = Request::decode(part).map(|it| it.operation)
+            && header.check_read(&read).is_ok()
+        {
+            assert!(read.range().end <= header.size_blocks);
+        }
+
+        let Some(command) = block::Command::from_bytes(part.to_vec().into()) else {
+            continue;
+        };
+        let before = header;
+        if header.apply(&command) != block::Verdict::Applied {
+            assert_eq!(header, before);
+        } else if let block::Command::Write(write) = &command {
+            let mut changes = write.changes.iter();
+            assert!(changes.all(|change| change.range().end <= header.size_blocks));
+            is_written = true;
+        }
+        assert!((before.size_blocks..=block::VOLUME_BLOCKS_MAX).contains(&header.size_blocks));
+        assert!(header.attachment.epoch >= before.attachment.epoch);
+    }
+    is_written
+}
