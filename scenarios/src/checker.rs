@@ -255,7 +255,7 @@ pub enum Checker {
     Prepared,
     /// Enough workers have the current and the rollback image.
     ImageCopies,
-    /// A stack sees only its own data in the built-in Kafka and etcd.
+    /// A stack sees and changes only its own data, and gets no more than its share.
     StackIsolation,
 }
 

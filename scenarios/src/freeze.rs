@@ -51,7 +51,6 @@ impl Freeze {
 /// The availability checker has no excuse for them: to require that they are survived, delete a
 /// row.
 pub const NOT_FROZEN: &[(&str, &str)] = &[
-    ("disk_full", "one full disk can stop all stacks"),
     ("disk_stall", HALF_BROKEN),
     ("log_stall", HALF_BROKEN),
     ("store_stall", HALF_BROKEN),

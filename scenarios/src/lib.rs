@@ -366,6 +366,10 @@ pub struct Generated {
     pub floating_ip: f64,
     /// Two stacks whose containers use the built-in Kafka and etcd. Only on whole machines.
     pub builtin: f64,
+    /// A stack that exhausts its quota or the disks, beside those two. Only on whole machines.
+    pub greedy: f64,
+    /// An API key for one stack that attacks another. Only on whole machines.
+    pub hostile: f64,
     /// Workers can replicate volumes, and the generated stacks use that.
     pub replicated_volumes: f64,
     /// The share of the operator's steps in such runs that convert the volumes of a stack.
@@ -549,6 +553,8 @@ impl Scenario {
             ("generated.webhooks", generated.webhooks),
             ("generated.floating_ip", generated.floating_ip),
             ("generated.builtin", generated.builtin),
+            ("generated.greedy", generated.greedy),
+            ("generated.hostile", generated.hostile),
             ("generated.replicated_volumes", generated.replicated_volumes),
             ("generated.conversions", generated.conversions),
             ("generated.resizes", generated.resizes),

@@ -41,6 +41,7 @@ pub mod run;
 pub mod sites;
 mod stacks;
 pub mod streams;
+mod tenants;
 pub mod trace;
 pub mod traffic;
 mod volumes;

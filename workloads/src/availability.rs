@@ -228,7 +228,7 @@ impl Situation<'_> {
         let mut downtime = self.failover_time()?.max(lease_end) + call.delay;
         match &call.volume {
             None => {}
-            Some(Volume::Local { host }) if self.is_good(host) && self.has_its_disk(host) => {}
+            Some(Volume::Local { host }) if self.is_good(host) && self.has_working_disk(host) => {}
             Some(Volume::Replicated) if self.has_volume_quorum() => {
                 downtime += scale.of(VOLUME_LEASE);
                 if self
@@ -359,9 +359,9 @@ impl Situation<'_> {
         lost.len() + cut_links.count() <= 1 && rest.iter().any(|host| self.is_good(host))
     }
 
-    fn has_its_disk(&self, host: &str) -> bool {
+    fn has_working_disk(&self, host: &str) -> bool {
         let ever = (Duration::ZERO, self.now);
-        !self.faults.had(host, &FaultKind::DiskLoss, ever)
+        !self.faults.had(host, &FaultKind::DiskLoss, ever) && !self.has(host, &FaultKind::Impaired)
     }
 
     /// Whether tasks can be placed on `host`, and stay there.

@@ -99,6 +99,8 @@ pub(crate) struct Disk {
     pub(crate) capacity: u64,
     /// Allocated pages.
     pub(crate) used: u64,
+    /// Pages that programs outside the simulation have taken.
+    pub(crate) foreign: u64,
     /// Recorded syncs, for checkers.
     pub(crate) sync_recorder: SyncRecorder,
     next_ino: u64,
@@ -125,6 +127,7 @@ impl Disk {
             syncs: 0,
             capacity: (64 << 30) / PAGE,
             used: 0,
+            foreign: 0,
             sync_recorder: SyncRecorder::default(),
             next_ino: 1,
         };
@@ -616,6 +619,6 @@ impl Disk {
 
     /// Pages that can still be allocated.
     pub(crate) fn free_pages(&self) -> u64 {
-        self.capacity.saturating_sub(self.used)
+        self.capacity.saturating_sub(self.used + self.foreign)
     }
 }

@@ -350,6 +350,11 @@ impl DiskHandle {
         self.with(|d| d.capacity = bytes / PAGE);
     }
 
+    /// Sets how much of the capacity other programs have taken, bytes.
+    pub fn set_foreign_bytes(self, bytes: u64) {
+        self.with(|d| d.foreign = bytes / PAGE);
+    }
+
     /// Capacity, bytes.
     pub fn capacity(self) -> u64 {
         self.with(|d| d.capacity * PAGE)

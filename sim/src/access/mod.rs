@@ -40,7 +40,7 @@ pub const MEASURES: [&str; 4] = [
 
 /// The variable that replaces the drawn auth mode of all runs.
 const OVERRIDE: &str = "STORM_AUTH";
-const API_KEY: &str = "SEAWORTHY_API_KEY";
+pub(crate) const API_KEY: &str = "SEAWORTHY_API_KEY";
 const AUTHORITY: &str = "SEAWORTHY_AUTHORITY";
 /// Longest time from the first leader until all managers have certificates, and until they know the
 /// first API key.

@@ -75,6 +75,20 @@ pub async fn run(cluster: &Cluster, line: &str) -> (u8, String) {
 }
 
 pub(crate) async fn run_with_input(cluster: &Cluster, line: &str, input: Vec<u8>) -> (u8, String) {
+    let (code, output) = run_as(cluster, None, line, input).await;
+    cluster.access.export(&output);
+    (code, output)
+}
+
+/// The same with another API key, if there is one, and without exporting anything.
+pub(crate) async fn run_as(
+    cluster: &Cluster,
+    api_key: Option<&str>,
+    line: &str,
+    input: Vec<u8>,
+) -> (u8, String) {
+    let mut variables = cluster.access.variables();
+    variables.extend(api_key.map(|key| (crate::access::API_KEY.to_owned(), key.to_owned())));
     let env = cluster.world.env(HOST, NoJournal);
     let tasks = TaskGroup::default();
     let paper = OutputBuffer::default();
@@ -90,7 +104,7 @@ pub(crate) async fn run_with_input(cluster: &Cluster, line: &str, input: Vec<u8>
         Box::new(paper.clone()),
         Box::new(paper.clone()),
     )
-    .variables(cluster.access.variables())
+    .variables(variables)
     .input(Box::new(io::Cursor::new(input.clone())))
     .reader(Box::new(move |name| match name {
         "-" => Ok(input.clone()),
@@ -106,7 +120,6 @@ pub(crate) async fn run_with_input(cluster: &Cluster, line: &str, input: Vec<u8>
     let code = cli::run(args, &world).await;
     tasks.stop().await;
     let output = paper.text();
-    cluster.access.export(&output);
     for line in output.lines() {
         cluster
             .recorder

@@ -248,6 +248,10 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     } else {
         None
     };
+    let tenants = match crate::tenants::start(cluster, &done).await {
+        Ok(tenants) => tenants,
+        Err(failure) => return recorder.fail(failure),
+    };
     // Last, because its operator restarts workers. That needs the supervisor, which is spawned
     // next.
     let stacks = GeneratedStacks::start(cluster, &done).await;
@@ -266,6 +270,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
             .map(|streams| streams.clients.recorder.clone()),
     };
     let mut workloads: Vec<Box<dyn Workload>> = vec![Box::new(Managers::start(cluster, &done))];
+    workloads.extend(tenants);
     if plan.changes_machines() {
         workloads.push(Box::new(crate::machines::Machines::start(cluster, &done)));
     }

@@ -183,6 +183,8 @@ pub struct Generated {
     pub webhooks: bool,
     pub floating_ip: bool,
     pub builtin: bool,
+    pub greedy: bool,
+    pub hostile: bool,
     pub replicated_volumes: bool,
 }
 
@@ -438,6 +440,17 @@ impl Plan {
                     && !matches!(planned.step.action, Action::ClockJump { .. })
             });
         }
+        // The copies would need the next version, too. Scenarios of sites upgrade a standby.
+        let two_versions = !is_for_page
+            && machine_operations.is_empty()
+            && !generated.standby
+            && !generated.backups
+            && draw_apart("plan.versions", TWO_VERSIONS);
+        if machines && machine_operations.is_empty() && !two_versions {
+            generated.greedy = draw_apart("plan.greedy", shares.greedy);
+            generated.hostile = draw_apart("plan.hostile", shares.hostile);
+            generated.builtin |= generated.greedy;
+        }
         // Generated requests change webhooks, and a standby takes the cluster's place.
         generated.webhooks &= generated.api.is_none() && !generated.standby;
         if let Some(scale) = generated.keys {
@@ -496,12 +509,7 @@ impl Plan {
             } else {
                 0
             },
-            // The copies would need the next version, too. Scenarios of sites upgrade a standby.
-            two_versions: !is_for_page
-                && machine_operations.is_empty()
-                && !generated.standby
-                && !generated.backups
-                && draw_apart("plan.versions", TWO_VERSIONS),
+            two_versions,
             duration: drawn.max(last + Duration::from_secs(1)),
             clients: whole_number(&scenario.workload.clients, rng),
             client_config,

@@ -72,13 +72,7 @@ impl Builtins {
             if let Err(failure) = applied.await {
                 cluster.recorder.fail(failure);
             }
-            apps.push(Rc::new(App {
-                cluster: cluster.clone(),
-                stack,
-                connections: Cell::default(),
-                keys: RefCell::default(),
-                records: RefCell::default(),
-            }));
+            apps.push(Rc::new(App::new(cluster, stack)));
         }
         let writers = apps
             .iter()
@@ -112,6 +106,17 @@ impl Workload for Builtins {
 }
 
 impl App {
+    /// `stack` must have the services `kafka` and `etcd`.
+    pub(crate) fn new(cluster: &Cluster, stack: &'static str) -> Self {
+        App {
+            cluster: cluster.clone(),
+            stack,
+            connections: Cell::default(),
+            keys: RefCell::default(),
+            records: RefCell::default(),
+        }
+    }
+
     async fn run(self: Rc<Self>, done: Arc<AtomicBool>) {
         while !done.load(Ordering::Relaxed) {
             timeout(TIMEOUT, self.put(None)).await.ok();
@@ -191,7 +196,7 @@ impl App {
             .collect()
     }
 
-    async fn etcd(&self, host: Option<&str>, verb: &str, body: Value) -> Option<Value> {
+    pub(crate) async fn etcd(&self, host: Option<&str>, verb: &str, body: Value) -> Option<Value> {
         let (mut stream, body) = (self.connect(host, "etcd", 2379)?, body.to_string());
         let length = body.len();
         let request = format!(
@@ -232,12 +237,22 @@ impl App {
     }
 
     pub(crate) async fn produce(&self, host: Option<&str>) -> Option<()> {
-        let mut stream = self.connect_to_leader(host).await?;
         let value = format!("{}:{}", self.stack, self.connections.get());
+        self.produce_value(host, value.clone().into()).await?;
+        self.cluster
+            .recorder
+            .sometimes("a container wrote to the built-in Kafka");
+        self.records.borrow_mut().insert(value);
+        Some(())
+    }
+
+    /// The record is not audited.
+    pub(crate) async fn produce_value(&self, host: Option<&str>, value: Vec<u8>) -> Option<()> {
+        let mut stream = self.connect_to_leader(host).await?;
         let record = Record {
             timestamp: -1,
             key: None,
-            value: Some(value.clone().into()),
+            value: Some(value.into()),
             headers: Vec::new(),
         };
         let records = Some(records::encode(&[record], ProducerStamp::NONE).into());
@@ -253,13 +268,7 @@ impl App {
             topic_data: vec![topic],
         };
         let response: ProduceResponse = call(&mut stream, PRODUCE, &request).await?;
-        if response.responses.first()?.name == TOPIC {
-            self.cluster
-                .recorder
-                .sometimes("a container wrote to the built-in Kafka");
-            self.records.borrow_mut().insert(value);
-        }
-        Some(())
+        (response.responses.first()?.name == TOPIC).then_some(())
     }
 
     async fn read_records(&self) -> Option<BTreeSet<String>> {

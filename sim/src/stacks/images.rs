@@ -154,14 +154,6 @@ pub(super) fn check_standbys(view: &ClusterView, images: &Images) -> Result<(), 
                     ));
                 }
             }
-            if service::uploaded::stack_of(image).is_some() {
-                check_upload(view, image, images)?;
-                continue;
-            } else if !has_run {
-                continue;
-            }
-            let live = tasks.iter().filter(|task| task.is_live());
-            let hosts = BTreeSet::from_iter(live.filter_map(|task| task.worker));
             // The operator has removed all labels and drains by now.
             let constraints = &version.spec.placement.constraints;
             let is_excluded = |name: &str| {
@@ -169,6 +161,14 @@ pub(super) fn check_standbys(view: &ClusterView, images: &Images) -> Result<(), 
                 let mut texts = constraints.iter().map(|text| text.replace(' ', ""));
                 texts.any(|text| text.ends_with(&exclusion))
             };
+            if service::uploaded::stack_of(image).is_some() {
+                check_upload(view, image, images, is_excluded)?;
+                continue;
+            } else if !has_run {
+                continue;
+            }
+            let live = tasks.iter().filter(|task| task.is_live());
+            let hosts = BTreeSet::from_iter(live.filter_map(|task| task.worker));
             let others = view
                 .workers
                 .values()
@@ -189,13 +189,19 @@ pub(super) fn check_standbys(view: &ClusterView, images: &Images) -> Result<(), 
     Ok(())
 }
 
-/// An uploaded image needs three copies, wherever its service may run.
-fn check_upload(view: &ClusterView, image: &str, images: &Images) -> Result<(), Failure> {
+/// An uploaded image needs three copies, unless its service may run on fewer workers.
+fn check_upload(
+    view: &ClusterView,
+    image: &str,
+    images: &Images,
+    is_excluded: impl Fn(&str) -> bool,
+) -> Result<(), Failure> {
     let workers = view.workers.values();
+    let allowed = workers.clone().filter(|worker| !is_excluded(&worker.name));
     let found = workers
         .filter(|worker| images.has(&worker.name, image))
         .count();
-    if found < view.workers.len().min(3) {
+    if found < allowed.count().min(3) {
         return Err(failure!(
             ImageCopies,
             "too_few_copies: {found} workers have {image}"

@@ -135,7 +135,9 @@ impl ReleaseChecker {
                 continue;
             }
 
-            if name.ends_with("-migrate") {
+            // One that only ever crashes, and for which nothing waits, cannot be told from a server.
+            let crashes = spec.command.iter().any(|word| word == "crash-after");
+            if name.ends_with("-migrate") && !crashes {
                 return Err(failure!("rollback_runs_job: {name}"));
             }
             let has_run = log.launches().iter().any(|(run, launch)| {

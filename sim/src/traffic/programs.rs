@@ -34,6 +34,7 @@ impl Programs {
         let plan = &cluster.plan;
         let has_callers = plan.trial.is_some()
             || plan.generated.builtin
+            || plan.generated.hostile
             || plan.freeze.is_some()
             || plan.generated.services.is_some()
             || !plan.scenario.workload.callers.is_empty();

@@ -127,8 +127,9 @@ impl SecretChecker {
     /// Checks one secret of a task.
     fn check_secret(&self, host: &str, assignment: &Assignment, file: &SecretFile) {
         let (name, version) = (&file.secret, file.version);
-        // `apply` reuses the names of uploads, and the API workload sets arbitrary values.
-        if service::stack_of_upload(name).is_some() || name.starts_with("api") {
+        // `apply` reuses the names of uploads, and two workloads set arbitrary values.
+        let is_arbitrary = name.starts_with("api") || name.starts_with("mall");
+        if service::stack_of_upload(name).is_some() || is_arbitrary {
             return;
         }
         let value = &*file.value;

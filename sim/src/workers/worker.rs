@@ -169,6 +169,7 @@ pub(crate) fn with_hardware(cluster: &Cluster, configured: MachineInfo) -> Machi
     MachineInfo {
         platform: "linux/amd64".to_owned(),
         containers: cluster.plan.generated.services.is_some()
+            || cluster.plan.generated.hostile
             || cluster.plan.generated.builtin
             || cluster.plan.freeze.is_some()
             || cluster
