@@ -142,7 +142,7 @@ def test_all_forms_of_an_archive_are_pushed_and_a_mistyped_reference_is_refused(
 
 def test_fifty_deployments_under_load_fail_no_request_and_fill_no_disk(new_cluster, monkeypatch):
     """Run it with -s for the figures. All versions together are larger than a disk's usable space."""
-    cluster = new_cluster(disk_bytes=600 * MIB)
+    cluster = new_cluster(disk_bytes=800 * MIB)
     Path("app/Dockerfile").write_text(DOCKERFILE.replace("COPY index.html", "COPY bundle index.html"))
     built, used_mib = {}, []
 

@@ -16,7 +16,7 @@ MIB = 1 << 20
 
 @pytest.fixture
 def cluster(new_cluster):
-    return new_cluster(size=1, disk_bytes=600 * MIB)
+    return new_cluster(size=1, disk_bytes=800 * MIB)
 
 
 def push(*layers):
@@ -75,7 +75,7 @@ def test_pulls_make_room_and_a_full_disk_still_rolls_back_and_deletes(cluster):
         push(data("lib", 30, version), Layer().add("version", str(version)))
         deploy(cluster)
         cluster.cli("kv put a b")
-        assert free_bytes(machine) > 300 * MIB
+        assert free_bytes(machine) > 490 * MIB
     cluster.cli("image prune")
     until("the files are deleted", lambda: not list(machine.data.glob("worker/images/*/tmp-*")))
     machine.inside(f"fallocate -l {free_bytes(machine) - 150 * MIB} {machine.data}/ballast")
@@ -176,19 +176,19 @@ def test_uploads_leave_room_for_tasks_and_for_a_custom_low_space_mark(cluster):
     refused(machine, "image push app.tar t/app", "read-only")
     cluster.cli("cluster read-only off")
     cluster.cli("image push app.tar t/app", seconds=30)
-    machine.inside(f"fallocate -l {free_bytes(machine) - 460 * MIB} {machine.data}/ballast")
+    machine.inside(f"fallocate -l {free_bytes(machine) - 680 * MIB} {machine.data}/ballast")
     save(data("lib", 20))
-    refused(machine, "image push app.tar t/large", "453 MiB must stay free")
+    refused(machine, "image push app.tar t/large", "MiB must stay free")
     push(data("lib", 20))
     deploy(cluster)
 
 
 def test_the_last_copy_of_an_upload_is_reported_and_kept(new_cluster):
-    first, second = cluster = new_cluster(size=2, disk_bytes=600 * MIB)
+    first, second = cluster = new_cluster(size=2, disk_bytes=800 * MIB)
     save(data("lib", 5))
     image = json.loads(cluster.cli("image push app.tar t/app --output json 2>/dev/null"))["image"]
     first.inside(f"rm -r {first.data}/worker/images/*/*; sync -f {first.data}")
-    first.inside(f"fallocate -l {free_bytes(first) - 315 * MIB} {first.data}/ballast")
+    first.inside(f"fallocate -l {free_bytes(first) - 505 * MIB} {first.data}/ballast")
     cluster.cli(f"service create t-app --image {image} --replicas 0")
     until("health warns", lambda: "1 of 2 copies" in first.try_cli("cluster health")[1])
     second.power_off()

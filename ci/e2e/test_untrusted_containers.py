@@ -38,7 +38,7 @@ int main() {
 
 @pytest.fixture
 def machine(new_cluster):
-    return new_cluster(size=1, disk_bytes=600 * MIB)["m1"]
+    return new_cluster(size=1, disk_bytes=1024 * MIB)["m1"]
 
 
 def deploy(machine, layer=None, wait="--wait", **keys):
