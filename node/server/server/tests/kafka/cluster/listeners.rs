@@ -31,8 +31,7 @@ async fn clients_get_the_addresses_of_the_listener_through_which_they_came() {
         .brokers
         .clone();
     for broker in brokers.values() {
-        let stored = serde_json::to_value(broker).unwrap();
-        assert_eq!(stored, serde_json::json!({ "address": broker.address }));
+        assert!(broker.details.listeners.is_empty());
     }
 
     // The third manager has only its main listener. The second one has another advertised address.
