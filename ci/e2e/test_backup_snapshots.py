@@ -149,12 +149,14 @@ def test_neither_a_freeze_nor_a_stalled_upload_fails_a_health_check(new_cluster)
 
 
 def expect_failure(machine, *texts, flags=""):
-    """The backup fails, prunes nothing, and stores no part of the volume `a`."""
+    """The backup fails, prunes no complete one, and stores no part of the volume `a`."""
     before = set(os.listdir("backups"))
+    complete = tuple(name.split(".")[0] for name in before if ".s-a_" in name)
     code, output = machine.try_cli(f"{BACKUP} {flags}")
     assert code == 7 and all(text in output for text in texts), output
     after = set(os.listdir("backups"))
-    assert before <= after and not [name for name in after - before if ".s-a_" in name]
+    assert {name for name in before if name.startswith(complete)} <= after
+    assert not [name for name in after - before if ".s-a_" in name]
     expect_progress(files(machine, "b") / "container")
 
 

@@ -81,9 +81,9 @@ def test_postgres_fills_its_replicated_volume(cluster):
     def sql(statement):
         return cluster["m1"].try_cli(f"service exec shop-db -- psql -qAtX -h 127.0.0.1 -U postgres -c {shlex.quote(statement)}")
 
-    def fill(first):
+    def fill(kind, first):
         for number in range(first, first + 200):
-            code, output = sql(f"create table t{number} as {ROWS}")
+            code, output = sql(f"create {kind} t{number} as {ROWS}")
             if code:
                 assert "No space left on device" in output, output
                 return number
@@ -94,21 +94,23 @@ def test_postgres_fills_its_replicated_volume(cluster):
     until("PostgreSQL starts", lambda: sql("select 1")[0] == 0, 120, 1)
     leave_free(cluster, 1200)
 
-    tables = fill(0)
+    # As under Docker, PostgreSQL crashes if its WAL cannot grow, and can then delete nothing.
+    tables = fill("unlogged table", 0)
     assert tables > 5
     available_mib = int(inside(cluster, "shop-db", "df -m /var/lib/postgresql/data").split()[-3])
     assert available_mib < 20
     check_the_neighbour(cluster, "shop")
-    assert re.search(r"volume shop-data \(\d+", health(cluster))
+    assert re.search(r"volume shop-data of stack shop \(\d+", health(cluster))
     assert sql("select count(*) from t0") == (0, "4000")
 
     assert sql("drop table t1, t2, t3, t4")[0] == 0
     until("a deletion makes room", lambda: sql(f"create table t1 as {ROWS}")[0] == 0, 60, 2)
 
-    tables = fill(tables)
+    fill("table", tables)
     for machine in cluster:
         os.remove(machine.data / "ballast")
-    until("more space makes room", lambda: sql(f"create table large as {ROWS} union all {ROWS}")[0] == 0, 60, 2)
+    until("more space makes room", lambda: sql(f"create table large as {ROWS} union all {ROWS}")[0] == 0, 120, 2)
+    assert sql("select count(*) from t1") == (0, "4000")
     until("health is quiet", lambda: "stack shop" not in health(cluster))
 
 

@@ -80,7 +80,7 @@ def test_pulls_make_room_and_a_full_disk_still_rolls_back_and_deletes(cluster):
     until("the files are deleted", lambda: not list(machine.data.glob("worker/images/*/tmp-*")))
     machine.inside(f"fallocate -l {free_bytes(machine) - 150 * MIB} {machine.data}/ballast")
     until("writes are refused", lambda: machine.try_cli("kv put a b")[0] != 0)
-    cause = "used by files outside the worker"
+    cause = "used by other files"
     until("health names the cause", lambda: cause in machine.try_cli("cluster health")[1])
     cluster.cli("service rollback t-app --wait")
     assert inside(cluster, "cat version") == "9"
