@@ -135,7 +135,8 @@ impl ReleaseChecker {
                 continue;
             }
 
-            // One that only ever crashes, and for which nothing waits, cannot be told from a server.
+            // One that only ever crashes, and for which nothing waits, cannot be told from a
+            // server.
             let crashes = spec.command.iter().any(|word| word == "crash-after");
             if name.ends_with("-migrate") && !crashes {
                 return Err(failure!("rollback_runs_job: {name}"));

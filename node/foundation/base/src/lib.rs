@@ -7,9 +7,9 @@
 //! newer versions wrote; [`json_text`], deserializing large types with little code;
 //! [`feature_level`], what the members of a cluster may write; [`format_version`], refusing what
 //! this version cannot read; [`disk_error`], kinds of file system errors; [`disk_space`], who may
-//! fill a disk; [`files`], durable changes; [`permissions`], files that only this user may read; [`browsers`], requests that web
-//! pages of other sites must not make; [`time`] and [`rng`], what pure code knows of clocks and
-//! random numbers; [`journal`], events; [`member`], a manager.
+//! fill a disk; [`files`], durable changes; [`permissions`], files that only this user may read;
+//! [`browsers`], requests that web pages of other sites must not make; [`time`] and [`rng`], what
+//! pure code knows of clocks and random numbers; [`journal`], events; [`member`], a manager.
 //!
 //! Nothing here uses a clock, a disk (except [`disk_space`], [`files`] and [`permissions`]) or the
 //! network.

@@ -8,9 +8,9 @@
 //!
 //! Reading order: [`command`], commands and results; `keys` and [`record`], the stored records;
 //! `index`, the keys at a revision; `batch`, one command and its limits; `change`, `txn` with
-//! `scans`, `lease` and `compact`, one kind of command each; [`namespace`], the keys of one built-in
-//! service; `read`, queries; [`site`], the copy on a standby;
-//! `invariants`, what holds between the records.
+//! `scans`, `lease` and `compact`, one kind of command each; [`namespace`], the keys of one
+//! built-in service; `read`, queries; [`site`], the copy on a standby; `invariants`, what holds
+//! between the records.
 //!
 //! Invariants:
 //! - A command that changes a key takes the next revision; other commands take none.

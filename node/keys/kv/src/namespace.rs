@@ -235,7 +235,8 @@ impl Batch<'_, '_> {
 
             let key = keys::former_user_key(&place);
             self.remove_former(&key, (revision, sub), &decode("version", raw)?)?;
-            // A watch may begin at the compacted revision, so its deletions stay until the next one.
+            // A watch may begin at the compacted revision, so its deletions stay until the next
+            // one.
             let event_key = keys::history(revision, sub);
             if revision < namespace.compacted
                 && let Some(event) = self.over.get(&event_key)?

@@ -193,8 +193,8 @@ kinds! {
         ["worker has a full disk or volume", "workers have full disks or volumes"],
         "free disk space; if the worker's own disk is full, drain it meanwhile: seaworthy node \
          drain NAME";
-    /// Writes to a volume, the topics or the keys of the stack fail, because it has used up its disk
-    /// space or its quota.
+    /// Writes to a volume, the topics or the keys of the stack fail, because it has used up its
+    /// disk space or its quota.
     StackOutOfSpace "stack_out_of_space": Failure Services "Degraded",
         ["stack is out of disk space", "stacks are out of disk space"],
         "delete some of its data, or add disk space; see: seaworthy stack inspect NAME";

@@ -82,7 +82,8 @@ pub struct Fleet {
     pub seeds: PersistentMap<String, SeedManifest>,
     /// By stack. See [`shares`].
     pub quotas: PersistentMap<String, std::collections::BTreeMap<Resource, u64>>,
-    /// The smallest `limits.memory_bytes` that a manager has reported. Derived, and not stored here.
+    /// The smallest `limits.memory_bytes` that a manager has reported. Derived, and not stored
+    /// here.
     pub memory_budget: Option<u64>,
     /// Secrets, by name. Ciphertext only.
     pub secrets: PersistentMap<String, secret::Secret>,

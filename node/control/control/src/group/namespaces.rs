@@ -20,7 +20,8 @@ use std::sync::Arc;
 /// Keys are in the store and in a snapshot, and the manager keeps room for another copy.
 const DISK_FACTOR: u64 = 3;
 /// A stack may hold this fraction of `Knobs::disk_low_bytes` for as long as the control log
-/// accepts writes. Its locks and leader elections must not fail because others have filled the disk.
+/// accepts writes. Its locks and leader elections must not fail because others have filled the
+/// disk.
 const SMALL_DIVISOR: u64 = 64;
 /// The most namespaces of one stack that belong to no service. Its API key can make them up.
 const UNUSED_MAX: usize = 16;

@@ -1,9 +1,9 @@
 //! Divides the free space of a disk among stacks.
 //!
 //! Most of the space is *common*: whoever writes first gets it, as on any disk. The last part
-//! ([`Reserves::divided_bytes`]) is divided, and each stack has a *portion* of it. A stack that grows
-//! without end uses up the common space and then its portion. The others still have theirs, however
-//! large they are, and so keep working while its owner cleans up.
+//! ([`Reserves::divided_bytes`]) is divided, and each stack has a *portion* of it. A stack that
+//! grows without end uses up the common space and then its portion. The others still have theirs,
+//! however large they are, and so keep working while its owner cleans up.
 //!
 //! A portion is refilled by what its stack deletes, and as soon as there is common space again.
 

@@ -19,8 +19,8 @@ const MEMBERSHIP: [&str; 4] = [
 ];
 /// The images of servers also run their clients, for example to create topics.
 const CLIENTS: [&str; 4] = ["kafka-topics", "kafka-console", "connect-", "etcdctl"];
-/// Settings of Kafka's broker that are the defaults of a topic setting, with the factor between their
-/// units, and the lowest value. A later one for the same topic setting takes precedence.
+/// Settings of Kafka's broker that are the defaults of a topic setting, with the factor between
+/// their units, and the lowest value. A later one for the same topic setting takes precedence.
 const TOPIC_NUMBERS: [(&str, &str, i64, i64); 11] = [
     ("LOG_RETENTION_HOURS", "retention.ms", 3_600_000, -1),
     ("LOG_RETENTION_MINUTES", "retention.ms", 60_000, -1),

@@ -12,8 +12,8 @@
 //! The main loop publishes its tasks in the `table`, and reads back the state of their volumes: a
 //! task starts only while they are mounted, and is killed when a mount is lost. A `supervisor` for
 //! each volume starts and ends devices through the `mounter`. A `hold` keeps a volume mounted for
-//! other users; `images` are its copies. `space` limits how much it may hold. `storage` connects the storage
-//! process to managers.
+//! other users; `images` are its copies. `space` limits how much it may hold. `storage` connects
+//! the storage process to managers.
 
 mod hold;
 mod images;

@@ -23,8 +23,8 @@ pub trait Mounter: Send + Sync {
         desired: Option<&'a DesiredState>,
     ) -> BoxFuture<'a, Result<StorageReport, String>>;
 
-    /// Reports the used space of a mounted volume, and returns how many more bytes it may hold. None
-    /// if no replica has responded.
+    /// Reports the used space of a mounted volume, and returns how many more bytes it may hold.
+    /// None if no replica has responded.
     fn available_space<'a>(
         &self,
         control: &'a mut Stream,

@@ -6,8 +6,7 @@
 //! and a marker made of the worker's directory, the task and the attempt. When the process has
 //! ended, all processes that it left behind are killed.
 //!
-//! Not supported: root file systems and users. A specification with an image is refused here;
-//! [`crate::container`] runs it.
+//! Root file systems and users need [`crate::container`], so an image is refused here.
 #![expect(
     clippy::disallowed_methods,
     reason = "task directories; runs on an I/O thread, and on a simulated disk in the simulator"

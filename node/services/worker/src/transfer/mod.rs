@@ -334,7 +334,8 @@ impl Copies {
         Ok(Progress::COMPLETE)
     }
 
-    /// A new copy must not take the last space of running tasks. A replicated one has its own limit.
+    /// A new copy must not take the last space of running tasks. A replicated one has its own
+    /// limit.
     fn check_space(&self) -> io::Result<()> {
         if self.is_replicated {
             return Ok(());
