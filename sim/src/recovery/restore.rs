@@ -115,17 +115,24 @@ impl<'a> Restore<'a> {
         let (source, storage) = (&operator.source, &operator.storage);
         let has_topics = !operator.may_lack_topics.get();
         let is_cut_short = operator.is_cut_short.get();
+        // A restore refuses to replay a rotation of the data key. The key's id is its entry.
+        let rotated_at = crate::workers::newest(source).access.keyring.id;
+        let has_current_key = |name: &str| entries(name).0 >= rotated_at;
+        let needs_backup = storage
+            .backups()
+            .pop()
+            .is_some_and(|it| !has_current_key(&it));
         let under_load = operator
             .complete_until
             .get()
-            .filter(|_| has_topics && (is_cut_short || self.rng.random_bool(0.4)));
+            .filter(|_| has_topics && (is_cut_short || self.rng.random_bool(0.4) && !needs_backup));
         let complete_until = under_load.unwrap_or(source.recorder.now());
         if under_load.is_none() && has_topics && !source.plan.machines && self.rng.random_bool(0.3)
         {
             eventually(async || operator.archive_idle_cluster().await).await?;
         } else if under_load.is_none() {
             // It builds on what the commands under faults have left.
-            let command = if self.rng.random_bool(0.6) {
+            let command = if self.rng.random_bool(0.6) && !needs_backup {
                 "archive --once"
             } else {
                 "create"
@@ -136,7 +143,7 @@ impl<'a> Restore<'a> {
         let mut kept = storage.backups();
         let created = operator.created.take().into_iter();
         let chosen = created
-            .filter(|(name, _)| kept.contains(name))
+            .filter(|(name, _)| kept.contains(name) && has_current_key(name))
             .choose(&mut *self.rng);
         let Some((name, began)) =
             chosen.filter(|_| has_topics && !is_cut_short && self.rng.random_bool(0.5))
