@@ -220,8 +220,7 @@ impl Situation<'_> {
     fn call_downtime(&self, call: &Call) -> Option<Duration> {
         let scale = self.layout.time_scale;
         let is_entry_usable = call.entry.as_ref().is_none_or(|host| self.is_good(host));
-        let is_stuck = call.hosts.iter().any(|host| self.cannot_record_tasks(host));
-        if !is_entry_usable || is_stuck || !self.are_tasks_connected() {
+        if !is_entry_usable || !self.are_tasks_connected() {
             return None;
         }
 
@@ -358,18 +357,6 @@ impl Situation<'_> {
         let pairs = rest.iter().flat_map(|a| rest.iter().map(move |b| (a, b)));
         let cut_links = pairs.filter(|(a, b)| a < b && !self.is_linked(a, b));
         lost.len() + cut_links.count() <= 1 && rest.iter().any(|host| self.is_good(host))
-    }
-
-    /// Whether tasks on `host` had to stop or to start again, while its disk accepts no writes.
-    /// Its worker does neither without a record: see docs/known-issues.md.
-    fn cannot_record_tasks(&self, host: &str) -> bool {
-        use FaultKind::{Drained, Impaired, Maintenance, PowerOff, WorkerDown};
-        let is_impaired = |fault: &&Fault| fault.host == host && fault.kind == Impaired;
-        self.active().filter(is_impaired).any(|impaired| {
-            let period = (impaired.begin.saturating_sub(GRACE), self.now);
-            let interruptions = [Drained, Maintenance, PowerOff, WorkerDown];
-            (interruptions.iter()).any(|kind| self.faults.had(host, kind, period))
-        })
     }
 
     fn has_working_disk(&self, host: &str) -> bool {
@@ -518,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_excuses_only_its_local_volumes_and_interrupted_tasks() {
+    fn a_full_disk_excuses_only_its_local_volumes() {
         let full = ("n1", Impaired);
         let local = Volume::Local {
             host: "n1".to_owned(),
@@ -529,7 +516,7 @@ mod tests {
         assert_ne!(promise(&alone, &replicated), Promise::None);
         assert_eq!(promise(&alone, &call(Some(local))), Promise::None);
         let drained = [full, ("n1", Drained)];
-        assert_eq!(promise(&drained, &call(None)), Promise::None);
+        assert_ne!(promise(&drained, &call(None)), Promise::None);
     }
 
     #[test]

@@ -215,8 +215,8 @@ fn assignment(fleet: &Fleet, task: &Task, is_name_only: bool) -> Result<Assignme
         service: task.service,
         slot: task.slot,
         version: task.version,
-        // A worker that lost its disk must not start a task that has already ended.
-        desired: if task.state.is_end() {
+        // A worker that lost its disk, or its last changes, must not start a task that has ended.
+        desired: if task.state.is_end() || task.state == service::State::Stopping {
             task.desired.max(Desired::Stop)
         } else {
             task.desired

@@ -363,6 +363,7 @@ impl LeaderState {
         let now = self.now();
         let known = self.cluster.fleet.view.workers.get(&reports.worker);
         let needs_entry = !reports.reports.is_empty()
+            || !reports.unsaved.is_empty()
             || !reports.preparations.is_empty()
             || !reports.addresses.is_empty()
             || reports.storage.is_some()

@@ -193,6 +193,10 @@ pub struct WorkerReports {
     pub incarnation: Incarnation,
     /// Oldest first.
     pub reports: Vec<Report>,
+    /// Reports that the worker could not write to its disk. They are applied, but not acknowledged:
+    /// after a crash, their numbers may stand for other reports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsaved: Vec<Report>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub preparations: Vec<PreparationReport>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -74,6 +74,19 @@ impl ClusterView {
 }
 
 impl Round<'_> {
+    /// Stops a task that does not serve and could move, if its worker cannot write to its disk and
+    /// so cannot start it. A one-off run waits, because nothing would replace it.
+    pub(super) fn check_disk(&mut self, task: &Task) {
+        let worker = task.worker.and_then(|id| self.view.workers.get(&id));
+        let is_stalled = worker.is_some_and(|worker| worker.cannot_save && !worker.is_gone())
+            && task.is_live()
+            && !task.is_available();
+        let can_move = task.volumes.iter().all(|mount| mount.replicated) && !task.is_one_off;
+        if is_stalled && can_move {
+            self.set_desired(task, Desired::Stop);
+        }
+    }
+
     /// Whether a lost task of `slot` is within the failover delay. A drain ends the wait.
     pub(super) fn awaits_return(&mut self, service: &Service, slot: &Slot<'_>) -> bool {
         let delay_ms = service.current.spec.failover.delay_ms;
@@ -145,6 +158,25 @@ mod tests {
             world.step(1_000);
             assert_eq!(world.view.next_task, TaskId(3));
         }
+    }
+
+    #[test]
+    fn only_tasks_that_do_not_serve_leave_a_worker_that_cannot_save() {
+        let mut leased = spec("web", 1);
+        leased.lease = true;
+        let mut world = SimulatedCluster::new(1, 2);
+        world.create(leased);
+        world.converge(60_000);
+        let id = world.view.tasks.get(&OLD).unwrap().worker.unwrap();
+        let desired = |world: &SimulatedCluster| world.view.tasks.get(&OLD).unwrap().desired;
+
+        world.worker(id).cannot_save = true;
+        world.run(5_000);
+        assert_eq!(desired(&world), Desired::Run);
+
+        world.view.tasks.get_mut(&OLD).unwrap().restarting = true;
+        world.step(1);
+        assert_eq!(desired(&world), Desired::Stop);
     }
 
     #[test]

@@ -53,7 +53,7 @@ pub struct Worker {
     /// The prerequisite of replicated volumes that it lacks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_error: Option<String>,
-    /// Whether it cannot write its state, as on a full disk. Then it starts and reports nothing.
+    /// Whether it cannot write its state, as on a full disk. Then it starts no task.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cannot_save: bool,
     /// When it announced that its machine shuts down, milliseconds. It gets no tasks until it

@@ -105,6 +105,7 @@ impl<'a> Round<'a> {
         if !task.state.is_end() {
             self.check_task_worker(task, slot);
             self.check_writer(task);
+            self.check_disk(task);
         }
         // A lost task can be deleted too. If its worker comes back with it, the task is no longer
         // among the worker's assignments, and the worker stops it.

@@ -11,12 +11,14 @@
 //! until a save that began after that `Persist` is durable. One save runs at a time and contains
 //! everything that happened before it began, so changes that wait together share a write. A failed
 //! save is retried after a pause. Meanwhile the worker takes inputs, and watches and signals
-//! running tasks, but starts and reports nothing.
+//! running tasks, but starts none. See [`unsaved`] for what it tells managers then.
 //!
 //! Heartbeats and health checks never wait, even behind a `Persist`. Neither leaves anything behind
 //! that a crash could contradict, and a worker with a full disk must not look dead while it keeps
 //! its tasks running. A registration does wait, because it contains report numbers, and a number
 //! must not stand for two different reports.
+
+mod unsaved;
 
 use crate::core::Worker;
 use crate::core::types::{Effect, Input, RunningAttempt, Shutdown};
@@ -144,6 +146,8 @@ pub(crate) struct Context {
 struct Saving {
     /// The newest `Persist` that it covers.
     number: u64,
+    /// Number of the newest report that it contains.
+    report: u64,
     /// Completes when the save is durable or has failed.
     done: BoxFuture<'static, Result<(), disk::Error>>,
 }
@@ -159,6 +163,10 @@ struct Agent {
     wanted: u64,
     /// Number of the newest `Persist` that is durable.
     durable: u64,
+    /// Number of the newest report that is durable.
+    durable_report: u64,
+    /// Number of the newest report that was sent although it is not durable.
+    unsaved_report: u64,
     saving: Option<Saving>,
     /// When a failed save is retried.
     retry: Deadline,
@@ -207,6 +215,7 @@ pub(crate) async fn run(
         let exit = around.executor.recorded_exit(task, attempt).await;
         exits.extend(exit.map(|exit| (task, exit)));
     }
+    let durable_report = saved.reports.newest();
     let (worker, effects) = Worker::resume(saved, found.clone(), &exits, timing);
     around.ports.resume(&worker).await;
     let mut shell = Agent {
@@ -217,6 +226,8 @@ pub(crate) async fn run(
         held: VecDeque::new(),
         wanted: 0,
         durable: 0,
+        durable_report,
+        unsaved_report: 0,
         saving: None,
         unsaved: None,
         rejected: None,
@@ -383,6 +394,7 @@ impl Agent {
                 effect => self.hold(effect),
             }
         }
+        self.continue_without_disk();
     }
 
     /// Sends a changed end of the lease to the watchdogs, before any task starts that needs the
@@ -423,6 +435,7 @@ impl Agent {
         if self.saving.is_none() && self.durable < self.wanted && !self.retry.is_set() {
             self.saving = Some(Saving {
                 number: self.wanted,
+                report: self.worker.saved().reports.newest(),
                 done: self
                     .context
                     .disk
@@ -434,7 +447,7 @@ impl Agent {
     /// Handles the end of a save. Returns false if the I/O thread has closed: the worker cannot
     /// continue.
     fn saved(&mut self, result: Result<(), disk::Error>) -> bool {
-        let Some(Saving { number, .. }) = self.saving.take() else {
+        let Some(Saving { number, report, .. }) = self.saving.take() else {
             return true;
         };
         self.context.outbox.set_cannot_save(result.is_err());
@@ -447,6 +460,7 @@ impl Agent {
                     );
                 }
                 self.durable = number;
+                self.durable_report = report;
                 while let Some((_, effect)) = self.held.pop_front_if(|(needs, _)| *needs <= number)
                 {
                     self.carry_out(effect);
@@ -462,11 +476,12 @@ impl Agent {
                     tracing::error!(
                         worker = self.context.name,
                         error,
-                        "cannot write the worker's state: it starts and reports nothing until this succeeds"
+                        "cannot write the worker's state: it starts no task until this succeeds"
                     );
                 }
                 self.unsaved = Some(error);
                 self.retry.set_once(self.context.retry);
+                self.continue_without_disk();
             }
         }
         true
@@ -701,6 +716,7 @@ impl Agent {
             reports_waiting: self.worker.reports().count(),
             effects_held: self.held.len(),
             has_orphans: !self.orphans.is_empty(),
+            has_unsaved_end: self.has_unsaved_end(),
             unsaved: self.unsaved.clone(),
             refused: self.rejected.clone(),
             unpublished: [self.context.proxy.problems(), self.context.ports.problems()].concat(),

@@ -97,7 +97,8 @@ pub(crate) async fn report(
     body: WorkerReports,
 ) -> Result<worker_protocol::Reply, Error> {
     check_cluster(&call)?;
-    check_limits(body.reports.iter().map(|report| &report.observation))?;
+    let reports = body.reports.iter().chain(&body.unsaved);
+    check_limits(reports.map(|report| &report.observation))?;
     for report in &body.addresses {
         if matches!(&report.status, AddressStatus::Unable(why) if why.chars().count() > REASON_CHARS_MAX)
         {

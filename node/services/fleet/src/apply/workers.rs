@@ -102,6 +102,11 @@ impl Fleet {
                     self.apply_report(reported.worker, report.task, &report.observation, at);
                 }
             }
+            for report in &reported.unsaved {
+                if report.number > acknowledged && at.feature_level >= base::feature_level::V0_3 {
+                    self.apply_report(reported.worker, report.task, &report.observation, at);
+                }
+            }
             if let Some(details) = self.worker_details.get_mut(&reported.worker) {
                 details.acknowledged = acknowledged;
             }

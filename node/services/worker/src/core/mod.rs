@@ -9,7 +9,7 @@
 //!
 //! Invariants:
 //! - Assignments older than those on disk are never applied (compared by epoch, then version).
-//! - A report is on disk under its number before it is sent.
+//! - A report is on disk under its number before managers can acknowledge it.
 //! - A task that needs the lease has a permit only while the lease lasts.
 //! - A task with a single-writer volume starts only while there is no orphan, and while no other
 //!   task uses the volume.

@@ -27,6 +27,9 @@ pub struct Status {
     pub effects_held: usize,
     /// Whether processes run that belong to no task. They may have any volume.
     pub has_orphans: bool,
+    /// Whether a task that has ended could start again after a crash, because the disk has failed.
+    #[serde(skip)]
+    pub has_unsaved_end: bool,
     /// Why the state could not be written; unset if it is written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unsaved: Option<String>,
@@ -48,7 +51,7 @@ impl Status {
         let mut problems = Vec::new();
         if let Some(why) = &self.unsaved {
             problems.push(format!(
-                "{why}: the worker starts and reports nothing until its state is written"
+                "{why}: the worker starts no task until its state is written"
             ));
         }
         problems.extend(self.refused.clone());

@@ -49,15 +49,25 @@ pub(super) async fn serve(
         Action::Delete => true,
     };
     if is_exclusive {
-        check_unused(server, &request.dir).await?;
+        check_unused(server, &request).await?;
     }
     let (progress, part) = server.transfers.run(request, body.slice_ref(part)).await?;
     Ok(encode(&progress, &part).into())
 }
 
 /// Managers do not know all processes: they forget the removed tasks of a worker that is down.
-async fn check_unused(server: &Server, dir: &str) -> Result<(), Error> {
+async fn check_unused(server: &Server, request: &Request) -> Result<(), Error> {
+    let dir = &request.dir;
     let status = worker_status(server).await?;
+    let is_local_read = request.replicated.is_none() && matches!(request.action, Action::Read(_));
+    if is_local_read && status.has_unsaved_end {
+        let message = format!(
+            "worker {} cannot write to its disk, so a task of volumes/{dir} could start again",
+            status.name
+        );
+        return Err(Error::new(Code::Overloaded, message).hint("free some space on that disk"));
+    }
+
     let live = status
         .tasks
         .iter()

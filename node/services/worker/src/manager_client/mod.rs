@@ -267,8 +267,7 @@ impl ManagerClient {
         calls.pool.release(&manager, connection);
         self.outbox.begin();
         self.send_event(ManagerEvent::Connected { manager }).await?;
-        // The core answers immediately, unless the state that the registration describes cannot be
-        // written.
+        // The core answers immediately, unless the disk is stalled.
         let timeout = self.knobs.worker_call_timeout;
         let registration = self.clock.timeout(timeout, self.outbox.next_registration());
         let registration: Box<Registration> = registration
@@ -347,6 +346,7 @@ impl ManagerClient {
                     self.send_heartbeat(calls, registered, heartbeat).await
                 }
                 Message::Reports(reports) => self.send_reports(calls, registered, reports).await,
+                Message::Unsaved(reports) => self.send_unsaved(calls, registered, reports).await,
                 Message::Preparations(results) => {
                     self.send_preparations(calls, registered, results).await
                 }
@@ -456,6 +456,23 @@ impl ManagerClient {
             ))),
             other => Err(unexpected(&other)),
         }
+    }
+
+    async fn send_unsaved(
+        &self,
+        calls: &mut Channel,
+        registered: &Registered,
+        unsaved: Vec<Report>,
+    ) -> Result<(), Failure> {
+        let body = WorkerReports {
+            unsaved,
+            ..registered.empty_reports()
+        };
+        let call = Call::<SendReports>::new().with(&CLUSTER, registered.cluster);
+        self.call(calls, call.body(&body), self.request_timeout())
+            .await?;
+        self.outbox.unsaved_received(&body.unsaved);
+        Ok(())
     }
 
     async fn send_preparations(

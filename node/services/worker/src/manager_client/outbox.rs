@@ -24,6 +24,8 @@ pub(crate) enum Message {
     Heartbeat(Heartbeat),
     /// Oldest first. They are sent again until they are acknowledged.
     Reports(Vec<Report>),
+    /// Reports that are not on disk. They are sent again until managers have responded.
+    Unsaved(Vec<Report>),
     /// Sent again until they are acknowledged.
     Preparations(Vec<PreparationReport>),
     Addresses(Vec<AddressReport>),
@@ -41,6 +43,8 @@ struct Unsent {
     heartbeat: Option<Heartbeat>,
     /// By number.
     reports: BTreeMap<u64, Report>,
+    /// Reports that are not on disk, at most one per task.
+    unsaved: Vec<Report>,
     /// Why the core rejected the newest registration.
     rejected: Option<String>,
     /// At most one per preparation.
@@ -128,6 +132,7 @@ impl Outbox {
     pub(crate) fn register(&self, registration: Box<Registration>) {
         self.put(|waiting| {
             waiting.reports.clear();
+            waiting.unsaved.clear();
             waiting.registration = Some(registration);
         });
     }
@@ -149,6 +154,19 @@ impl Outbox {
             waiting.reports.retain(|_, older| older.task != report.task);
             waiting.reports.insert(report.number, report);
         });
+    }
+
+    pub(crate) fn report_unsaved(&self, report: Report) {
+        self.put(|waiting| {
+            waiting.unsaved.retain(|older| older.task != report.task);
+            waiting.unsaved.push(report);
+        });
+    }
+
+    pub(crate) fn unsaved_received(&self, sent: &[Report]) {
+        lock(&self.unsent)
+            .unsaved
+            .retain(|waiting| !sent.contains(waiting));
     }
 
     /// The core has rejected the newest registration.
@@ -181,6 +199,10 @@ impl Outbox {
             let reports: Vec<Report> = oldest.collect();
             if !reports.is_empty() {
                 return Some(Message::Reports(reports));
+            }
+            if !waiting.unsaved.is_empty() {
+                let oldest = waiting.unsaved.iter().take(len_max).cloned();
+                return Some(Message::Unsaved(oldest.collect()));
             }
             if !waiting.addresses.is_empty() {
                 let all = std::mem::take(&mut waiting.addresses);

@@ -147,14 +147,14 @@ async fn while_the_disk_fails_nothing_starts_and_running_tasks_continue() {
             cluster.table.lock().alive.is_empty()
         })
         .await;
-    assert!(cluster.table.lock().forgotten.is_empty());
-    std::fs::remove_dir(&obstacle).unwrap();
-    cluster.hears(2, State::Running).await;
+    // Its files may be what fills the disk.
     cluster
         .until("1 is removed", |cluster| {
             cluster.table.lock().forgotten == [TaskId(1)]
         })
         .await;
+    std::fs::remove_dir(&obstacle).unwrap();
+    cluster.hears(2, State::Running).await;
     let status = cluster
         .until_status(&worker, "no complaint", |status| {
             status.problems().is_empty()
@@ -443,34 +443,29 @@ async fn two_workers_cannot_share_a_directory() {
 }
 
 #[tokio::test]
-async fn without_disk_and_registration_the_number_of_waiting_effects_is_bounded() {
+async fn a_worker_registers_without_its_disk_and_names_only_saved_reports() {
     let cluster = TestCluster::new(1).await;
     let worker = cluster.start().await;
     cluster.script().assign(vec![web(1)]);
     cluster.hears(1, State::Running).await;
+    let saved = cluster.script().reports[&TaskId(1)].number;
     let obstacle = cluster.dir().join("worker.state.tmp");
     std::fs::create_dir(&obstacle).unwrap();
     cluster.script().assign(vec![web(1), web(2)]);
-    // If the registration ended before the task arrives, the next one would wait for nothing.
     cluster
         .until_status(&worker, "a failed save", |status| status.unsaved.is_some())
         .await;
+
     cluster.script().is_over = true;
-    for _ in 0..3 {
-        let status = cluster
-            .until_status(&worker, "a registration that waits", |status| {
-                let lost = status.connection.error.as_deref().unwrap_or_default();
-                lost.contains("cannot be written")
-            })
-            .await;
-        assert!(status.effects_held < 5, "{status:?}");
-        cluster
-            .until_status(&worker, "another try", |status| {
-                status.connection.error.is_some() && status.unsaved.is_some()
-            })
-            .await;
-    }
-    assert_eq!(cluster.script().hellos.len(), 1);
+    cluster
+        .until("a second registration", |cluster| {
+            cluster.script().hellos.len() > 1
+        })
+        .await;
+    let registration = cluster.script().hellos[1].clone();
+    assert_eq!(registration.newest_report, saved);
+    assert!(registration.tasks.contains_key(&TaskId(2)));
+
     std::fs::remove_dir(&obstacle).unwrap();
     cluster.hears(2, State::Running).await;
     worker.kill().await;
