@@ -48,7 +48,8 @@ pub fn volume_archives(input: &[u8]) -> bool {
 /// Calls `unpack` with a directory, and an empty one inside it. Only the latter may change.
 fn unpack_confined(unpack: impl FnOnce(&Path, &Path) -> io::Result<()>) -> bool {
     let home = tempfile::tempdir().expect("a temporary directory");
-    let (root, outside) = (home.path().join("root"), home.path().join("outside"));
+    let root = home.path().join("root");
+    let outside = home.path().join("outside");
     fs::create_dir(&root).expect("a directory");
     fs::write(&outside, "unchanged").expect("a file");
     let describe = || {

@@ -30,7 +30,8 @@ struct Worker {
 
 /// The first part is what a client sends to a route, and the second what the task responds.
 pub fn routes(input: &[u8]) -> bool {
-    let (worker, parts) = (&*WORKER, crate::parts(input));
+    let worker = &*WORKER;
+    let parts = crate::parts(input);
     *lock(&RESPONSE) = parts.get(1).copied().unwrap_or_default().to_vec();
 
     let calling = async {

@@ -121,7 +121,8 @@ pub fn balancer(input: &[u8]) -> bool {
 /// Each part is a command for one volume. Only an applied one changes it, and only within its size.
 pub fn blocks(input: &[u8]) -> bool {
     use block::protocol::{Operation, Request, Response};
-    let (mut header, mut is_written) = (block::Header::default(), false);
+    let mut header = block::Header::default();
+    let mut is_written = false;
     for part in crate::parts(input) {
         decoded::<Response>(part);
         if let Ok(Some(Operation::Read(read))) = Request::decode(part).map(|it| it.operation)

@@ -84,7 +84,8 @@ impl Greedy {
         stack.exhaust().await?;
         cluster.recorder.sometimes(stack.target.probe());
 
-        let (writing, done) = (Rc::clone(&stack), Arc::clone(done));
+        let writing = Rc::clone(&stack);
+        let done = Arc::clone(done);
         let writer = spawn(async move {
             while !done.load(Ordering::Relaxed) {
                 writing.take().await;
@@ -237,7 +238,8 @@ impl Stack {
     }
 
     async fn exhaust(&self) -> Result<(), Failure> {
-        let (target, interval) = (self.target, self.cluster().plan.knobs.disk_check);
+        let target = self.target;
+        let interval = self.cluster().plan.knobs.disk_check;
         within(Duration::from_secs(120), async || {
             while self.take().await {
                 if self.taken.get() > self.taken_max() {
@@ -273,7 +275,8 @@ impl Stack {
 
     /// Tries to take a little more.
     async fn take(&self) -> bool {
-        let (number, chunk) = (self.taken.get(), vec![b'x'; CHUNK_BYTES]);
+        let number = self.taken.get();
+        let chunk = vec![b'x'; CHUNK_BYTES];
         let taking = async {
             match self.target {
                 Target::KeyQuota | Target::DiskWithKeys => {
@@ -348,7 +351,8 @@ impl Stack {
             let mounts = machine.mounts().of_task(&server.program.assignment).ok()?;
             (!mounts.is_frozen()).then_some((server, mounts))
         })?;
-        let (host, dir) = (server.host(), server.program.assignment.volume_dir(VOLUME));
+        let host = server.host();
+        let dir = server.program.assignment.volume_dir(VOLUME);
         let changed =
             change(format!("/simdisk/{host}/worker/{MOUNTS}/{dir}/{FILES}/chunks").into());
         simdisk::clear_debt();

@@ -86,7 +86,8 @@ impl Hostile {
         let owner = Owner::new(cluster, stack).await?;
         let attack = Rc::new(Attack { owner, before });
 
-        let (attacking, done) = (Rc::clone(&attack), Arc::clone(done));
+        let attacking = Rc::clone(&attack);
+        let done = Arc::clone(done);
         let attacker = spawn(async move {
             while !done.load(Ordering::Relaxed) {
                 if let Err(failure) = attacking.send(&mut rng).await {
@@ -134,7 +135,8 @@ impl Workload for Hostile {
 
 impl Attack {
     async fn send(&self, rng: &mut impl Rng) -> Result<(), Failure> {
-        let (recorder, stack) = (&self.owner.cluster.recorder, self.owner.stack);
+        let recorder = &self.owner.cluster.recorder;
+        let stack = self.owner.stack;
         let (line, input) = if rng.random_bool(0.5) {
             ("apply -f - --detach".to_owned(), compose_file(stack, rng))
         } else {
@@ -168,8 +170,10 @@ impl Attack {
     }
 
     fn check_state(&self) -> Result<(), Failure> {
-        let (cluster, stack) = (&self.owner.cluster, self.owner.stack);
-        let (before, now) = (&self.before, describe_victim(cluster));
+        let cluster = &self.owner.cluster;
+        let stack = self.owner.stack;
+        let before = &self.before;
+        let now = describe_victim(cluster);
         if now != *before {
             return Err(failure!(
                 StackIsolation,

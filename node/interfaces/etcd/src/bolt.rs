@@ -93,7 +93,9 @@ impl Writer {
     }
 
     fn meta(&self, root: u64, transaction: u64) -> Vec<u8> {
-        let (flags, sequence, freelist) = (0, 0, 2);
+        let flags = 0;
+        let sequence = 0;
+        let freelist = 2;
         let mut meta = [MAGIC, VERSION, PAGE_BYTES as u32, flags]
             .map(u32::to_le_bytes)
             .concat();

@@ -121,7 +121,8 @@ impl<'a> Batch<'_, 'a> {
         self.choose(context, &scans, txn, &mut choices)?;
         // The number of changes and the size of the outcome are known only after execution, so a
         // limit can be hit halfway. Save what is needed to undo the writes.
-        let (meta, used) = (self.meta.clone(), context.used);
+        let meta = self.meta.clone();
+        let used = context.used;
         self.over.begin();
         let done = self.execute_txn(context, &scans, txn, &mut choices.into_iter());
         if let Err(Abort::Refused(_)) = &done {

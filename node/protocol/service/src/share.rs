@@ -66,7 +66,8 @@ impl Usage {
 
     /// Says why `stack` cannot have `added` more.
     pub fn check(self, stack: &str, added: u64) -> Result<(), String> {
-        let (resource, wanted) = (self.resource, self.used.saturating_add(added));
+        let resource = self.resource;
+        let wanted = self.used.saturating_add(added);
         if added == 0 || wanted <= self.share {
             return Ok(());
         }

@@ -174,7 +174,8 @@ impl Fleet {
     /// The built-in service whose keys or topics begin with `prefix`.
     pub fn builtin_service(&self, prefix: &str) -> Option<&Spec> {
         let mut parts = prefix.split(['/', '.']).skip(1);
-        let (stack, name) = (parts.next()?, parts.next()?);
+        let stack = parts.next()?;
+        let name = parts.next()?;
         let spec = &*self.service(&format!("{stack}-{name}"))?.current.spec;
         (spec.builtin_prefix()? == prefix).then_some(spec)
     }

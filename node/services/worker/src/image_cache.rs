@@ -359,7 +359,8 @@ mod tests {
             manager_bytes in 0..(1_u64 << 33),
         ) {
             let low_bytes = base::knobs::Knobs::default().disk_low_bytes;
-            let (total, reserves) = (bytes(total), Reserves { low_bytes, manager_bytes });
+            let total = bytes(total);
+            let reserves = Reserves { low_bytes, manager_bytes };
             let disk = |free| DiskSpace { total, free, reserve_bytes: None, reserves };
             let low = reserves.control_log();
             prop_assert!(disk(bytes(low + low_bytes / 4)).shortfall(ImagePriority::Current, 1).bytes > 0);

@@ -53,7 +53,8 @@ impl Accounts {
 
     /// Decides which stacks are full, and leaves that in `shared`.
     pub(crate) fn update(&mut self, shared: &Shared, reserves: Reserves, disk: DiskSpace) {
-        let (view, me) = (shared.control.view(), shared.control.id());
+        let view = shared.control.view();
+        let me = shared.control.id();
         let mut holdings = BTreeMap::new();
         for (group, partition) in view.streams().partitions.iter() {
             if partition.has_replica(me) && partition.topic != OFFSETS {

@@ -278,10 +278,8 @@ impl Groups {
 
     /// Changes that cannot be saved count, too: they stay after their group is gone.
     fn is_full_for(&self, name: &str) -> bool {
-        let (count, limit) = (
-            self.groups.len() + self.consumers.len(),
-            self.options.groups_max,
-        );
+        let count = self.groups.len() + self.consumers.len();
+        let limit = self.options.groups_max;
         let own = of_same_stack(&self.groups, name).zip(of_same_stack(&self.consumers, name));
         let exceeds = own.is_some_and(|(classic, consumers)| {
             let own = classic.map(|_| 1).chain(consumers.map(|_| 1));
@@ -321,7 +319,8 @@ impl Groups {
             .iter()
             .map(|(name, group)| (name, group.state.bytes()));
         let stack = stack_of(group);
-        let (mut held, mut own) = (0, 0);
+        let mut held = 0;
+        let mut own = 0;
         for (name, bytes) in classic.chain(consumers) {
             if name == group && bytes - before + added > self.options.group_bytes_max {
                 return Err(ErrorCode::GroupMaxSizeReached);
@@ -332,7 +331,8 @@ impl Groups {
             }
         }
 
-        let (growth, limit) = (added - before, self.options.bytes_max);
+        let growth = added - before;
+        let limit = self.options.bytes_max;
         let exceeds = stack.is_some() && exceeds_share([own].into_iter(), growth, held, limit);
         if exceeds || held + growth > limit {
             return Err(ErrorCode::CoordinatorNotAvailable);

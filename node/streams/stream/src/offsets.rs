@@ -450,7 +450,8 @@ mod tests {
 
     #[test]
     fn a_stack_leaves_half_of_the_groups_to_others() {
-        let (mut offsets, commits) = (Offsets::default(), [commit("a", 0, 1)]);
+        let mut offsets = Offsets::default();
+        let commits = [commit("a", 0, 1)];
         let names = (0..GROUPS_MAX).map(|number| format!("_stack.hog.kafka.{number}"));
         for group in names {
             if offsets.check_bytes(&group, &commits).is_err() {

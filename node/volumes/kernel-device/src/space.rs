@@ -30,7 +30,8 @@ pub fn limit_space(mount: &Path, used_bytes_max: u64) -> io::Result<()> {
     let least = (stat.f_blocks / 50).min(DEFAULT_RESERVED_BLOCKS_MAX);
     let reserved = stat.f_blocks.saturating_sub(used_bytes_max / stat.f_frsize);
 
-    let (major, minor) = (major(device), minor(device));
+    let major = major(device);
+    let minor = minor(device);
     let link = fs::read_link(format!("/sys/dev/block/{major}:{minor}"))?;
     let name = link.file_name().unwrap_or_default();
     let setting = Path::new("/sys/fs/ext4")

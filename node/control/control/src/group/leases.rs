@@ -187,7 +187,8 @@ mod tests {
 
     #[test]
     fn a_built_in_service_leaves_half_of_the_leases_to_others() {
-        let (mut leases, fleet) = (Leases::default(), Fleet::default());
+        let mut leases = Leases::default();
+        let fleet = Fleet::default();
         let grant = |id| Command {
             op: Some(Op::LeaseGrant(kv::command::LeaseGrant { ttl_ms: 1, id })),
             ..Command::default()

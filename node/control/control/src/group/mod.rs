@@ -259,7 +259,8 @@ impl Control {
         self.retention.history = changes.history;
         self.namespaces.exist = changes.has_namespaces;
         if let Some(stored) = changes.namespaces.take() {
-            let (cluster, disk) = (self.shared.cluster.cluster(), host.disk.size_and_spare);
+            let cluster = self.shared.cluster.cluster();
+            let disk = host.disk.size_and_spare;
             let knobs = &host.shared.knobs;
             self.namespaces.update(stored, disk, &cluster.fleet, knobs);
         }

@@ -176,9 +176,11 @@ mod tests {
 
     #[test]
     fn a_stack_stops_at_its_quota_or_its_disk_space_and_others_go_on() {
-        let (fleet, knobs) = (Fleet::default(), Knobs::default());
+        let fleet = Fleet::default();
+        let knobs = Knobs::default();
         for free in [DISK, 3 << 30] {
-            let (mut namespaces, mut held) = (Namespaces::default(), 1);
+            let mut namespaces = Namespaces::default();
+            let mut held = 1;
             loop {
                 let stored = [(HOG, held), (SHOP, 100 << 20)];
                 let stored =
@@ -199,7 +201,8 @@ mod tests {
 
     #[test]
     fn only_its_own_size_costs_a_namespace_history() {
-        let (fleet, knobs) = (Fleet::default(), Knobs::default());
+        let fleet = Fleet::default();
+        let knobs = Knobs::default();
         let mut namespaces = Namespaces::default();
         let large = knobs.history_bytes + 1;
         for (hog_bytes, expected) in [(large - 1, None), (large, Some((HOG.to_owned(), 60)))] {

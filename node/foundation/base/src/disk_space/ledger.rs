@@ -222,7 +222,8 @@ mod tests {
         }
 
         fn measure(&mut self) {
-            let (free, holdings) = (self.free(), self.holdings.clone());
+            let free = self.free();
+            let holdings = self.holdings.clone();
             self.ledger.update(Reserves::new(LOW), DISK, free, holdings);
         }
 

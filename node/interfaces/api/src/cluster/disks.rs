@@ -74,7 +74,8 @@ pub(crate) fn of_full_volumes(
     let full = account.full_volumes.iter().filter(|_| has_new_kinds(api));
     let volumes = full.filter_map(|volume| cluster.fleet.view.volumes.get(volume));
     let conditions = volumes.map(|volume| {
-        let (stack, volume) = (volume.stack.as_deref(), &volume.name);
+        let stack = volume.stack.as_deref();
+        let volume = &volume.name;
         match stack {
             Some(stack) => Kind::StackOutOfSpace.of(
                 stack,

@@ -65,7 +65,8 @@ pub(crate) fn conditions(api: &Api, cluster: &ClusterState) -> Vec<HealthConditi
 
     let status = api.handle.status();
     for keys in status.namespaces.iter().filter(|keys| keys.is_full()) {
-        let (prefix, bytes) = (&keys.prefix, format_bytes(keys.state.bytes));
+        let prefix = &keys.prefix;
+        let bytes = format_bytes(keys.state.bytes);
         let what = format!("quota or disk space: the keys below {prefix} have {bytes}");
         add(keys.stack(), what);
     }

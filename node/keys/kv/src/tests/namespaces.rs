@@ -77,8 +77,11 @@ proptest! {
     fn a_compaction_hides_only_older_revisions_of_its_own_range(
         steps in proptest::collection::vec(any_step(), 1..40),
     ) {
-        let (mut state, mut complete) = (TestState::new(), TestState::new());
-        let (mut of_store, mut of_shop, mut of_blog) = (0, 0, 0);
+        let mut state = TestState::new();
+        let mut complete = TestState::new();
+        let mut of_store = 0;
+        let mut of_shop = 0;
+        let mut of_blog = 0;
         for (kind, key, age) in steps {
             let revision = state.revision().saturating_sub(age);
             let (op, compacted) = match kind {

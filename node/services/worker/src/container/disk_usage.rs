@@ -170,7 +170,8 @@ impl ContainerExecutor {
             }
 
             let tasks = self.measured_tasks().await;
-            let (collector, dir) = (self.store.collector.clone(), self.dir.clone());
+            let collector = self.store.collector.clone();
+            let dir = self.dir.clone();
             let measuring = io_thread.run(move || {
                 let measurement = measure(&collector, &dir, &tasks);
                 collector.worker_disk().map(|disk| (disk, measurement))

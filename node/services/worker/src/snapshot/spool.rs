@@ -193,7 +193,8 @@ impl Spool {
         let Ok(disk) = Disk::read(&self.dir, &self.worker_dir, low_bytes) else {
             return Ok(());
         };
-        let (free, kept) = (disk.free, disk.reserves.images_and_backups());
+        let free = disk.free;
+        let kept = disk.reserves.images_and_backups();
         if needed <= NEGLIGIBLE_BYTES || free >= kept.saturating_add(more) {
             return Ok(());
         }
