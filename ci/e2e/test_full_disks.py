@@ -143,6 +143,23 @@ def test_a_local_volume_is_stopped_and_its_owner_can_delete(cluster):
     inside(cluster, "hog-app", "touch /data/again", seconds=90)
 
 
+def test_images_fill_the_disks(cluster):
+    def deploy(number):
+        layer = Layer().add("weights", bytes([number]) * (100 * MIB))
+        registry.push(f"library/model:{number}", layer, Cmd=["sleep", "1d"], StopSignal="SIGKILL")
+        services[f"m{number}"] = {"image": f"model:{number}", "deploy": {"mode": "global"}}
+        Path("hog.yaml").write_text(json.dumps({"name": "hog", "services": services}))
+        cluster.cli("apply -f hog.yaml --detach")
+        tasks = lambda: cluster["m1"].try_cli(f"service ps hog-m{number}")[1]
+        until("the pulls end", lambda: tasks().count(" running") >= 3 or "their share" in tasks(), 90, 1)
+        return "their share" not in tasks()
+
+    services = {}
+    leave_free(cluster, 1400)
+    assert deploy(0) and not all(deploy(number) for number in range(1, 9))
+    check_the_neighbour(cluster, "hog")
+
+
 def test_keys_have_the_quota_the_alarm_and_the_snapshot_of_etcd(cluster):
     cluster.apply(stack("hog", etcd={"ETCD_QUOTA_BACKEND_BYTES": str(8 * MIB)}))
     revision = json.loads(inside(cluster, "blog-app", "etcdctl put old 1 -w json"))["header"]["revision"]

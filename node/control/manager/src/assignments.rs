@@ -172,7 +172,11 @@ fn request(fleet: &Fleet, service: &Service, known: &Preparation) -> Option<Prep
             requested_ms: known.requested_ms,
         },
         readiness: known.readiness.clone(),
-        pull: spec.image.clone().map(|image| Pull { image, credentials }),
+        pull: spec.image.clone().map(|image| Pull {
+            image,
+            credentials,
+            stack: spec.stack.clone(),
+        }),
         task,
     })
 }

@@ -147,6 +147,9 @@ pub struct Pull {
     /// Name and value of the secret for its registry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials: Option<(String, SealedSecret)>,
+    /// The stack whose share of the disk it uses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
 }
 
 /// Response of `GET /v1/images` of a worker: the result of the last pull of each image in its list.

@@ -46,6 +46,7 @@ impl Fleet {
         let pull = |(image, secret): (&String, Option<&String>)| Pull {
             image: image.clone(),
             credentials: secret.map(|name| (name.clone(), unsealed(name))),
+            stack: None,
         };
         pulls.into_iter().map(pull).collect()
     }

@@ -41,6 +41,8 @@ pub struct ImageUse {
     pub image: String,
     /// The name of the service's registry secret.
     pub secret: Option<String>,
+    /// The stack of the service, if known.
+    pub stack: Option<String>,
     pub need: ImagePriority,
 }
 
@@ -80,6 +82,14 @@ impl DiskSpace {
         };
         wanted.bytes = wanted.bytes.saturating_add(margin).saturating_add(bytes);
         wanted.saturating_sub(self.free)
+    }
+
+    /// Whether a write of `bytes` ends in the space that no single stack may use up.
+    pub fn is_divided(&self, bytes: u64) -> bool {
+        let size = self.total.bytes;
+        let divided_from = self.reserves.stack_data(size) + self.reserves.divided_bytes(size);
+        // On a smaller disk, stacks have no space to protect.
+        divided_from < size && self.free.bytes.saturating_sub(bytes) < divided_from
     }
 
     /// What must be freed until a fifth of the disk is free, and at least twice the reserve.

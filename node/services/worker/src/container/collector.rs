@@ -51,6 +51,8 @@ struct Shared {
     /// Held until the victims are deleted, so that the next collection sees the space.
     collecting: Mutex<()>,
     temporaries: AtomicU64,
+    /// By stack and entry, the bytes that pulls have written since the disk became tight.
+    charges: Mutex<BTreeMap<String, BTreeMap<PathBuf, u64>>>,
 }
 
 /// Protects entries until its last clone is dropped. Each job on an I/O thread needs a clone,
@@ -91,6 +93,16 @@ impl Collector {
         let uses = lock(&self.shared.uses);
         let own = uses.iter().flatten().filter(|used| used.image == image);
         own.map(|used| used.need).max()
+    }
+
+    /// The stack that needs `image` most; empty if that is unknown.
+    pub(super) fn stack_of(&self, image: &str) -> String {
+        let uses = lock(&self.shared.uses);
+        let own = uses.iter().flatten().filter(|used| used.image == image);
+        let known = own.filter_map(|used| Some((used.need, used.stack.as_deref()?)));
+        let stack = known.max().map(|(_, stack)| stack);
+        let stack = service::uploaded::stack_of(image).or(stack);
+        stack.unwrap_or_default().to_owned()
     }
 
     pub(super) fn pins(&self) -> Pins {
@@ -154,6 +166,51 @@ impl Collector {
             may_free_more = self.collect(Trigger::Pull { need, bytes }, drop)?;
             if may_free_more && need > ImagePriority::Standby {
                 self.evictions.notify_one();
+            }
+        }
+    }
+
+    /// Charges `stack` for `bytes` that it is about to add to `entry`. Of the last part of the disk,
+    /// the images of a stack may take only as much as stays free.
+    pub(super) fn charge(&self, stack: &str, entry: &Path, bytes: u64) -> io::Result<()> {
+        let mut may_free_more = true;
+        loop {
+            let disk = self.disk()?;
+            let mut charges = lock(&self.shared.charges);
+            if !disk.is_divided(bytes) {
+                charges.clear();
+                return Ok(());
+            }
+
+            let own = charges.entry(stack.to_owned()).or_default();
+            own.retain(|entry, _| entry.exists());
+            let taken = own.values().fold(bytes, |sum, it| sum.saturating_add(*it));
+            let wanted = taken.saturating_add(bytes);
+            if disk.shortfall(ImagePriority::Current, wanted).bytes == 0 {
+                *own.entry(entry.to_owned()).or_default() += bytes;
+                return Ok(());
+            }
+            drop(charges);
+
+            if !may_free_more {
+                let message = "its stack's images have used up their share of a nearly full \
+                               disk: remove services, use smaller images, or add space";
+                return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+            }
+            // No standby image of another stack yields to that.
+            let trigger = Trigger::Pull {
+                need: ImagePriority::Standby,
+                bytes: wanted,
+            };
+            may_free_more = self.collect(trigger, drop)?;
+        }
+    }
+
+    /// Keeps the charges for an entry that got its final name.
+    pub(super) fn renamed(&self, from: &Path, to: &Path) {
+        for own in lock(&self.shared.charges).values_mut() {
+            if let Some(bytes) = own.remove(from) {
+                own.insert(to.to_owned(), bytes);
             }
         }
     }

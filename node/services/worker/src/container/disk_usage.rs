@@ -54,7 +54,8 @@ struct Measurement {
     holdings: BTreeMap<Item, Holding>,
     /// The running tasks that can write to each volume.
     writers: BTreeMap<String, BTreeSet<TaskId>>,
-    image_bytes: u64,
+    /// By stack. Shared and unused layers belong to the empty name.
+    image_bytes: BTreeMap<String, u64>,
 }
 
 /// What others read of the last measurement.
@@ -128,7 +129,10 @@ impl Watch {
     }
 
     fn users(&self) -> Vec<DiskUse> {
-        let mut sums = BTreeMap::from([(("", DiskUseKind::Images, ""), self.last.image_bytes)]);
+        let mut sums = BTreeMap::new();
+        for (stack, bytes) in &self.last.image_bytes {
+            sums.insert((stack.as_str(), DiskUseKind::Images, ""), *bytes);
+        }
         for (item, holding) in &self.last.holdings {
             let (kind, name) = match item {
                 Item::Logs(_) | Item::Files(_) => (DiskUseKind::Containers, ""),
@@ -287,7 +291,7 @@ struct MeasuredTask {
 fn measure(collector: &Collector, dir: &Path, tasks: &[MeasuredTask]) -> Measurement {
     let volumes_dir = dir.join("volumes");
     let mut found = Measurement {
-        image_bytes: collector.list().map_or(0, |images| images.size_bytes),
+        image_bytes: measure_images(collector),
         ..Measurement::default()
     };
     let holding = |stack: &str, bytes| Holding {
@@ -337,6 +341,21 @@ fn measure(collector: &Collector, dir: &Path, tasks: &[MeasuredTask]) -> Measure
             .max(metadata.blocks() * 512);
     }
     found
+}
+
+fn measure_images(collector: &Collector) -> BTreeMap<String, u64> {
+    let mut sums = BTreeMap::new();
+    let Ok(listed) = collector.list() else {
+        return sums;
+    };
+
+    let mut shared_bytes = listed.size_bytes;
+    for image in &listed.images {
+        *sums.entry(collector.stack_of(&image.name)).or_default() += image.unique_bytes;
+        shared_bytes = shared_bytes.saturating_sub(image.unique_bytes);
+    }
+    *sums.entry(String::new()).or_default() += shared_bytes;
+    sums
 }
 
 /// The directories in `volumes_dir` that the container of `bundle` has mounted for writing.

@@ -187,6 +187,7 @@ impl ContainerExecutor {
             collector: collector::Collector::new(process.dir.clone(), env.clock.clone()),
             pins: Default::default(),
             need: ImagePriority::Current,
+            stack: String::new(),
             peers: Arc::default(),
             lacks_room: Arc::default(),
             holder: None,

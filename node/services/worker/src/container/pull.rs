@@ -55,7 +55,7 @@ pub(super) async fn pull(
         .collector
         .need_of(&image)
         .unwrap_or(ImagePriority::Current);
-    let store = store.for_pull(need);
+    let store = store.for_pull(need, store.collector.stack_of(&image));
     unpacked(&store, &image, &source).await.map(drop)
 }
 
@@ -287,7 +287,7 @@ impl NewLayer {
         let (store, root, mut budget) = (&self.store, tmp.join(ROOTFS), self.budget);
         fs::create_dir(&root)?;
         let stack = Stack::open(&root, &self.lowers)?;
-        let make_room = |bytes: u64| store.make_room(bytes);
+        let make_room = |bytes: u64| store.allocate(tmp, bytes);
         let tap = Tap {
             recorder: RefCell::new(Recorder::create(tmp)?),
             make_room: &make_room,
@@ -316,6 +316,8 @@ fn commit(
         make_dir(&tmp)?;
         fill(&tmp)?;
         sync_tree(&tmp)?;
-        fs::rename(&tmp, dir).map_err(|error| disk_error("create", dir, &error))
+        fs::rename(&tmp, dir).map_err(|error| disk_error("create", dir, &error))?;
+        store.collector.renamed(&tmp, dir);
+        Ok(())
     })
 }

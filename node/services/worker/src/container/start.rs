@@ -66,7 +66,8 @@ impl ContainerExecutor {
             let mut options = store::BundleOptions::of(&self.dir, assignment)?;
             let gone = self.preparing.begin(assignment.task);
             options.is_overlay = self.has_overlays().await;
-            let store = self.store.for_pull(ImagePriority::Current);
+            let stack = assignment.spec.stack.clone().unwrap_or_default();
+            let store = self.store.for_pull(ImagePriority::Current, stack);
             let provided = store.create_bundle(image, bundle, options, &gone).await;
             self.preparing.end(assignment.task);
             if gone.is_cancelled() {

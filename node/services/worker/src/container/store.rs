@@ -106,6 +106,8 @@ pub(super) struct Store {
     /// The entries and the urgency of one pull; see [`Store::for_pull`].
     pub(super) pins: Pins,
     pub(super) need: ImagePriority,
+    /// The stack that is charged for that pull.
+    pub(super) stack: String,
     /// Whether that pull has run out of disk space, where no other source would help.
     pub(super) lacks_room: Arc<AtomicBool>,
     pub(super) peers: Arc<Mutex<Option<ImagePeers>>>,
@@ -231,10 +233,11 @@ pub(super) struct TaskImage {
 
 impl Store {
     /// The store for one pull. What that uses is not collected until all clones are dropped.
-    pub(super) fn for_pull(&self, need: ImagePriority) -> Store {
+    pub(super) fn for_pull(&self, need: ImagePriority, stack: String) -> Store {
         Store {
             pins: self.collector.pins(),
             need,
+            stack,
             lacks_room: Arc::default(),
             ..self.clone()
         }
@@ -243,6 +246,13 @@ impl Store {
     pub(super) fn make_room(&self, bytes: u64) -> io::Result<()> {
         let made = self.collector.make_room(self.need, bytes);
         made.inspect_err(|_| self.lacks_room.store(true, Ordering::Relaxed))
+    }
+
+    /// Like [`Store::make_room`], for `bytes` that are now added to `entry`.
+    pub(super) fn allocate(&self, entry: &Path, bytes: u64) -> io::Result<()> {
+        let charged = self.collector.charge(&self.stack, entry, bytes);
+        charged.inspect_err(|_| self.lacks_room.store(true, Ordering::Relaxed))?;
+        self.make_room(bytes)
     }
 
     /// Pulls with `credentials`, the value of the secret `name`, instead of those of the worker.
@@ -518,17 +528,19 @@ impl Store {
         io_thread: &IoThread,
     ) -> Result<(), ExecutorError> {
         let tmp = self.tmp(&file);
-        let room = |bytes: u64| {
-            let (store, verb) = (self.clone(), format!("pull {reference} into"));
-            move || {
-                let made = store.make_room(bytes);
-                made.map_err(|error| disk_error(&verb, &store.dir, &error))
-            }
+        let no_room = || {
+            let verb = format!("pull {reference} into");
+            let dir = self.dir.clone();
+            move |error: io::Error| disk_error(&verb, &dir, &error)
         };
-        on_io_thread(io_thread, room(size)).await?;
+        let store = self.clone();
+        let refusal = no_room();
+        on_io_thread(io_thread, move || store.make_room(size).map_err(refusal)).await?;
+
         let name = digest.to_string();
         let asked = self.images.blob(reference, &name);
         let mut blob = self.in_time(asked, reference).await?;
+        let entry = tmp.clone();
         let begun = move || Download::begin(tmp, file, size, what);
         let mut download = on_io_thread(io_thread, begun).await?;
         loop {
@@ -543,8 +555,15 @@ impl Store {
                 ))
             })?;
             // Others write to the disk meanwhile.
-            let make_room = room(piece.len() as u64);
-            let write = move || make_room().and_then(|()| download.take(&piece));
+            let store = self.clone();
+            let entry = entry.clone();
+            let refusal = no_room();
+            let write = move || {
+                store
+                    .allocate(&entry, piece.len() as u64)
+                    .map_err(refusal)?;
+                download.take(&piece)
+            };
             download = on_io_thread(io_thread, write).await?;
         }
         let digest = digest.clone();

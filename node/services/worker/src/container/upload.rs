@@ -56,7 +56,7 @@ impl ContainerExecutor {
                     }
                     let file = staged_layer(&dir, &Digest::parse(&diff_id)?);
                     store
-                        .make_room(bytes.len() as u64)
+                        .allocate(&dir, bytes.len() as u64)
                         .and_then(|()| fs::write(dir.join(USED_FILE), ""))
                         .and_then(|()| write_part(&file, offset, &bytes, is_last))
                         .map_err(|error| disk_error("upload into", &store.dir, &error))?;
@@ -74,7 +74,8 @@ impl ContainerExecutor {
             .collector
             .need_of(image)
             .unwrap_or(ImagePriority::Upload);
-        let mut store = self.store.for_pull(need);
+        let stack = self.store.collector.stack_of(image);
+        let mut store = self.store.for_pull(need, stack);
         store.secret = scope(image, None);
         let dir = store.entry(UPLOADS, &Digest::of(image.as_bytes()));
         (store, dir)

@@ -70,6 +70,7 @@ impl Wanted {
             images.extend(task.spec.image.clone().map(|image| ImageUse {
                 image,
                 secret: task.spec.container.registry_secret.clone(),
+                stack: task.spec.stack.clone(),
                 need,
             }));
         }
@@ -80,6 +81,7 @@ impl Wanted {
             images.extend(kept.into_iter().map(|(image, secret)| ImageUse {
                 image,
                 secret,
+                stack: None,
                 need,
             }));
         }
@@ -113,6 +115,7 @@ fn image_use(pull: &Pull, need: ImagePriority) -> ImageUse {
     ImageUse {
         image: pull.image.clone(),
         secret: pull.credentials.as_ref().map(|(name, _)| name.clone()),
+        stack: pull.stack.clone(),
         need,
     }
 }
@@ -253,7 +256,10 @@ impl Preparer {
         let (executor, pair) = (Arc::clone(&self.executor), Arc::clone(&self.pair));
         let PreparationRequest { pull, task, .. } = request;
         Box::pin(async move {
-            if let Some(Pull { image, credentials }) = pull {
+            if let Some(Pull {
+                image, credentials, ..
+            }) = pull
+            {
                 let mut opened = None;
                 if let Some((name, given)) = credentials {
                     let value = open_value(&pair, worker, &name, &given)?;

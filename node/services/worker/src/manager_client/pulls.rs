@@ -92,7 +92,9 @@ pub(crate) async fn run(
                 }
             }
         };
-        let Pull { image, credentials } = tokio::select! {
+        let Pull {
+            image, credentials, ..
+        } = tokio::select! {
             biased; // The new list may lack the image that is due.
             changed = wanted.changed() => match changed {
                 Ok(()) => continue,
@@ -120,6 +122,7 @@ fn new_images_come_first_failures_back_off_and_others_are_refreshed() {
     let wanted = ["bad", "good"].map(|image| Pull {
         image: image.to_owned(),
         credentials: None,
+        stack: None,
     });
     let (mut schedule, start) = (Schedule::default(), Instant::default());
     let (mut now, mut log) = (start, Vec::new());

@@ -14,6 +14,7 @@ impl TestWorker {
         let uses = needs.iter().map(|(image, need)| ImageUse {
             image: (*image).to_owned(),
             secret: None,
+            stack: None,
             need: *need,
         });
         self.executor.retain_images(uses.collect());
