@@ -359,7 +359,10 @@ impl LeaderState {
         }
     }
 
-    fn on_report(&mut self, reports: WorkerReports, answer: Answer) {
+    fn on_report(&mut self, mut reports: WorkerReports, answer: Answer) {
+        if self.context.status.borrow().feature_level < base::feature_level::V0_3 {
+            reports.unsaved.clear(); // They come again when they are saved.
+        }
         let now = self.now();
         let known = self.cluster.fleet.view.workers.get(&reports.worker);
         let needs_entry = !reports.reports.is_empty()

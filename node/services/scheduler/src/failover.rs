@@ -174,8 +174,9 @@ mod tests {
         world.run(5_000);
         assert_eq!(desired(&world), Desired::Run);
 
-        world.view.tasks.get_mut(&OLD).unwrap().restarting = true;
-        world.step(1);
+        let service = world.view.tasks.get(&OLD).unwrap().service;
+        world.unstable.insert((service, 1));
+        world.run(2_500);
         assert_eq!(desired(&world), Desired::Stop);
     }
 

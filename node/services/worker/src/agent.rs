@@ -417,19 +417,6 @@ impl Agent {
         });
     }
 
-    /// Holds an effect back until the newest save is durable. An older registration that still
-    /// waits, or an older report of the same task, is outdated and removed. So the number of
-    /// waiting effects is bounded, however long the disk fails.
-    fn hold(&mut self, effect: Effect) {
-        let replaces = |held: &Effect| match (held, &effect) {
-            (Effect::Register(_), Effect::Register(_)) => true,
-            (Effect::Report(older), Effect::Report(newer)) => older.task == newer.task,
-            _ => false,
-        };
-        self.held.retain(|(_, held)| !replaces(held));
-        self.held.push_back((self.wanted, effect));
-    }
-
     /// Begins a save if there are unsaved changes, no save is running, and no retry is pending.
     fn begin_save(&mut self) {
         if self.saving.is_none() && self.durable < self.wanted && !self.retry.is_set() {

@@ -127,6 +127,16 @@ pub const ADDITIONS: &[Addition] = &[
         level: V0_3,
         usage: Usage::Cluster(|command| matches!(command, Fleet(FleetCommand::VolumeSeed { .. }))),
     },
+    Addition {
+        name: "worker-protocol WorkerReports::unsaved",
+        level: V0_3,
+        usage: Usage::Cluster(|command| match command {
+            Fleet(FleetCommand::WorkerReports { batch }) => {
+                batch.iter().any(|reports| !reports.unsaved.is_empty())
+            }
+            _ => false,
+        }),
+    },
 ];
 
 /// A command, field or enum variant that an older version cannot apply.

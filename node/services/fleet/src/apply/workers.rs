@@ -103,7 +103,7 @@ impl Fleet {
                 }
             }
             for report in &reported.unsaved {
-                if report.number > acknowledged && at.feature_level >= base::feature_level::V0_3 {
+                if report.number > acknowledged {
                     self.apply_report(reported.worker, report.task, &report.observation, at);
                 }
             }

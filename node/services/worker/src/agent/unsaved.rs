@@ -17,6 +17,19 @@ use crate::task::types as task_types;
 use std::sync::Arc;
 
 impl Agent {
+    /// Holds an effect back until the newest save is durable. An older registration that still
+    /// waits, or an older report of the same task, is outdated and removed. So the number of
+    /// waiting effects is bounded, however long the disk fails.
+    pub(super) fn hold(&mut self, effect: Effect) {
+        let replaces = |held: &Effect| match (held, &effect) {
+            (Effect::Register(_), Effect::Register(_)) => true,
+            (Effect::Report(older), Effect::Report(newer)) => older.task == newer.task,
+            _ => false,
+        };
+        self.held.retain(|(_, held)| !replaces(held));
+        self.held.push_back((self.wanted, effect));
+    }
+
     /// If the last save has failed, carries out the held effects that can do without it.
     pub(super) fn continue_without_disk(&mut self) {
         if self.unsaved.is_none() {
