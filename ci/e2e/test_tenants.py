@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from harness import registry, shell
+from harness import registry, shell, until
 
 
 class User:
@@ -51,6 +51,17 @@ def test_a_key_cannot_write_what_a_privileged_service_reads(machine):
     services["web"]["volumes"] = ["scripts:/scripts:ro"]
     services["cache"]["command"] = ["sleep", "998"]
     key.apply("shop", services, **rest)
+
+
+def test_a_key_cannot_write_what_a_rollback_would_give_to_a_privileged_service(machine):
+    admin, key = User(machine), User(machine, "operate:stack/shop")
+    admin.run("secret create shop-script --stack shop --from-stdin")
+    secrets = {"script": {"external": True, "name": "shop-script"}}
+    admin.apply("shop", {"job": {"privileged": True, "secrets": ["script"]}}, secrets=secrets)
+
+    key.run("service rm shop-job")
+    until("its task has ended", lambda: "shop-job" not in admin.run("service ls"))
+    key.run("secret update shop-script --from-stdin", "host-commands")
 
 
 def test_a_key_cannot_take_the_names_or_ports_of_others(machine):

@@ -10,6 +10,12 @@ pub const PORT_VARIABLE: &str = "PORT";
 /// Prefix of the variables with each port; the rest is the target.
 pub const PORT_VARIABLE_PREFIX: &str = "SEAWORTHY_PORT_";
 
+/// Port of each worker's name server. Another program may have port 53 on all addresses. Linux uses
+/// lower ports for outgoing connections.
+pub const DNS_PORT: u16 = 61_053;
+/// Port of each worker that gets all connections and datagrams to the addresses of names.
+pub const PROXY_PORT: u16 = 61_080;
+
 /// A port under which people and programs reach a service.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,

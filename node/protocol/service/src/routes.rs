@@ -9,6 +9,7 @@ use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
@@ -247,8 +248,26 @@ impl Spec {
 
     /// Why a cluster cannot have the routes of both services.
     pub fn route_conflict(&self, other: &Spec) -> Option<String> {
-        let mut own = self.routes.iter();
-        own.find_map(|own| other.routes.iter().find_map(|other| own.conflict(other)))
+        // Routes for different hosts conflict only by their ports. So one route of each kind stands
+        // for the others, which keeps the usual case from comparing all pairs.
+        let [own_kinds, other_kinds] = [self, other].map(Spec::kinds_of_routes);
+        let has_port_conflict = own_kinds.iter().any(|own| {
+            other_kinds
+                .iter()
+                .any(|other| own.conflict(other).is_some())
+        });
+        let hosts = BTreeSet::from_iter(other.routes.iter().map(|route| &route.host));
+
+        let own = self.routes.iter();
+        let mut suspects = own.filter(|own| has_port_conflict || hosts.contains(&own.host));
+        suspects.find_map(|own| other.routes.iter().find_map(|other| own.conflict(other)))
+    }
+
+    /// One route for each port and kind of certificate.
+    fn kinds_of_routes(&self) -> Vec<&Route> {
+        let kind = |route: &Route| (route.port(), route.certificate.is_some(), route.is_acme());
+        let mut seen = BTreeSet::new();
+        Vec::from_iter(self.routes.iter().filter(|route| seen.insert(kind(route))))
     }
 
     pub(crate) fn check_routes(&self, faults: &mut Vec<String>) {

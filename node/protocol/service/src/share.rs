@@ -23,6 +23,10 @@ pub enum Resource {
     Secrets,
     /// The kept releases as JSON, bytes.
     ReleaseHistory,
+    /// What its tasks reserve on all workers, bytes.
+    ReservedMemory,
+    /// The same in thousandths of a CPU.
+    ReservedMillicpus,
     /// Of the topics of its built-in services.
     Partitions,
     /// Its replicated volumes on one machine, bytes.
@@ -116,6 +120,9 @@ impl Resource {
         Resource::ReleaseHistory,
     ];
 
+    /// Those whose limit is the capacity of the workers.
+    pub const OF_WORKERS: [Resource; 2] = [Resource::ReservedMemory, Resource::ReservedMillicpus];
+
     pub const ON_DISK: [Resource; 3] = [
         Resource::VolumeBytes,
         Resource::TopicBytes,
@@ -123,8 +130,19 @@ impl Resource {
     ];
 
     pub fn all() -> impl Iterator<Item = Resource> {
-        let limited = Resource::OF_FLEET.into_iter().chain([Resource::Partitions]);
-        limited.chain(Resource::ON_DISK)
+        let limited = Resource::OF_FLEET.into_iter().chain(Resource::OF_WORKERS);
+        limited
+            .chain([Resource::Partitions])
+            .chain(Resource::ON_DISK)
+    }
+
+    /// Zero unless this is one of [`Resource::OF_WORKERS`].
+    pub fn amount_in(self, amounts: crate::spec::Amounts) -> u64 {
+        match self {
+            Resource::ReservedMemory => amounts.memory_bytes,
+            Resource::ReservedMillicpus => amounts.cpu_milli,
+            _ => 0,
+        }
     }
 
     /// As in JSON.
@@ -138,6 +156,8 @@ impl Resource {
             Resource::SeededFiles => "seeded_files",
             Resource::Secrets => "secrets",
             Resource::ReleaseHistory => "release_history",
+            Resource::ReservedMemory => "reserved_memory",
+            Resource::ReservedMillicpus => "reserved_millicpus",
             Resource::Partitions => "partitions",
             Resource::VolumeBytes => "volume_bytes",
             Resource::TopicBytes => "topic_bytes",
@@ -156,6 +176,8 @@ impl Resource {
             Resource::SeededFiles => 1 << 19,
             Resource::Secrets => 1_000,
             Resource::ReleaseHistory => 32 << 20,
+            // The workers have less. This leaves room for sums.
+            Resource::ReservedMemory | Resource::ReservedMillicpus => 1 << 48,
             Resource::Partitions => 2_000,
             Resource::VolumeBytes | Resource::TopicBytes | Resource::KeyBytes => u64::MAX,
         }
@@ -183,6 +205,8 @@ impl Resource {
             Resource::SeededFiles => "seeded files",
             Resource::Secrets => "secrets",
             Resource::ReleaseHistory => "release history",
+            Resource::ReservedMemory => "reserved memory",
+            Resource::ReservedMillicpus => "reserved millicpus",
             Resource::Partitions => "partitions",
             Resource::VolumeBytes => "replicated volumes",
             Resource::TopicBytes => "records",
@@ -216,13 +240,16 @@ impl Resource {
             Resource::SeededFiles => "list the directory in `x-data-dirs`",
             Resource::Secrets => "remove secrets, or mount fewer project files",
             Resource::ReleaseHistory => "shorten the variables and labels of its services",
+            Resource::ReservedMemory | Resource::ReservedMillicpus => "lower the reservations",
             Resource::Partitions => "delete topics, or use fewer partitions",
             Resource::VolumeBytes | Resource::TopicBytes | Resource::KeyBytes => "delete data",
         }
     }
 
     pub fn is_bytes(self) -> bool {
-        matches!(self, Resource::ServiceMemory | Resource::ReleaseHistory)
-            || Resource::ON_DISK.contains(&self)
+        matches!(
+            self,
+            Resource::ServiceMemory | Resource::ReleaseHistory | Resource::ReservedMemory
+        ) || Resource::ON_DISK.contains(&self)
     }
 }

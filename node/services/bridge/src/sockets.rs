@@ -15,11 +15,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use tokio::net::{TcpListener, UdpSocket};
 
-/// Port of the name server. Another program may have port 53 on all addresses. Linux uses lower
-/// ports for outgoing connections.
-pub(crate) const DNS_PORT: u16 = 61_053;
-/// Port that gets all connections and datagrams to the addresses of names.
-pub(crate) const PROXY_PORT: u16 = 61_080;
+pub(crate) use service::ports::{DNS_PORT, PROXY_PORT};
 /// Connections that wait to be accepted, also while no proxy runs.
 const BACKLOG: i32 = 4_096;
 

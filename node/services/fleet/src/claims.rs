@@ -12,12 +12,17 @@ use identity::permissions::{Kind, Object, Role};
 use identity::{Grants, MissingPermission, Needed, stack_scope};
 use service::Spec;
 use service::routes::{HTTP_PORT, HTTPS_PORT, Route};
+use service::share::Resource;
 use service::spec::Protocol;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 /// A wildcard for a shorter domain, such as `*.example.com`, covers the hosts of a whole company.
 const WILDCARD_LABELS_MIN: usize = 3;
+/// A stack with more could take the ports that workers need for tasks and outgoing connections.
+const PORTS_MAX: u64 = 256;
+/// The state machine compares each new route with the others.
+const ROUTES_MAX: usize = 1_000;
 
 /// A claim that the caller may not make.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,15 +58,29 @@ impl<'a> Claims<'a> {
     pub fn check_command(&self, command: &Command) -> Result<(), Overlap> {
         match command {
             Command::ServiceCreate { spec } | Command::ServicePut { spec, .. } => {
-                self.check_spec(spec)
+                self.check_spec(spec)?;
+                self.check_amounts(&[spec])
             }
             Command::ServiceRollBack { name } => {
                 let target = self.fleet.service(name).and_then(|it| it.rollback_target());
-                target.map_or(Ok(()), |version| self.check_spec(&version.spec))
+                target.map_or(Ok(()), |version| {
+                    self.check_spec(&version.spec)?;
+                    self.check_amounts(&[&version.spec])
+                })
             }
-            Command::ReleaseSubmit { submission } => submission
-                .written()
-                .try_for_each(|service| self.check_spec(&service.spec)),
+            Command::ServiceScale { name, replicas } => {
+                let service = self.fleet.service(name);
+                let scaled = service.map(|service| Spec {
+                    replicas: *replicas,
+                    ..Spec::clone(&service.current.spec)
+                });
+                self.check_amounts(&Vec::from_iter(&scaled))
+            }
+            Command::ReleaseSubmit { submission } => {
+                let specs = Vec::from_iter(submission.written().map(|service| &service.spec));
+                self.check_amounts(&specs)?;
+                specs.iter().try_for_each(|spec| self.check_spec(spec))
+            }
             Command::SecretPut { name, stack, .. } => {
                 self.check_name(Kind::Secret, stack.as_deref(), name)
             }
@@ -89,7 +108,10 @@ impl<'a> Claims<'a> {
         for mount in &spec.volumes {
             self.check_name(Kind::Volume, stack, &mount.of_slot(1).volume)?;
         }
-        if spec.ports.is_empty() && spec.routes.is_empty() {
+        for name in &spec.placement.with_volumes {
+            self.check_name(Kind::Volume, stack, name)?;
+        }
+        if taken_ports(spec).next().is_none() {
             return Ok(());
         }
 
@@ -130,8 +152,65 @@ impl<'a> Claims<'a> {
         })
     }
 
-    /// Published ports conflict for every caller. Those with `mode: host` do not, because two
-    /// services may run on different workers. But then one could take the worker of the other.
+    /// Too many ports, routes or reservations would hinder other stacks. An admin may claim them,
+    /// because a cluster may exist for one application. `specs` belong to one stack.
+    pub fn check_amounts(&self, specs: &[&Spec]) -> Result<(), Overlap> {
+        let Some(stack) = specs.first().and_then(|spec| spec.stack.as_deref()) else {
+            return Ok(());
+        };
+        let added = specs
+            .iter()
+            .map(|it| self.fleet.added_ports(it))
+            .sum::<u64>();
+        if added > 0 {
+            let usage = self.fleet.holdings(Resource::Ports).usage(Some(stack));
+            if usage.quota.is_none() && usage.used + added > PORTS_MAX {
+                self.require_all(|| {
+                    format!("stack {stack} would have more than {PORTS_MAX} ports")
+                })?;
+            }
+        }
+
+        let routes = specs.iter().map(|spec| spec.routes.len()).sum::<usize>();
+        let replaced = specs
+            .iter()
+            .filter_map(|spec| self.fleet.service(&spec.name));
+        let replaced = replaced
+            .map(|it| it.current.spec.routes.len())
+            .sum::<usize>();
+        if routes > replaced {
+            let services = self.fleet.stack_services(stack);
+            let held = services
+                .map(|it| it.current.spec.routes.len())
+                .sum::<usize>();
+            if held + routes - replaced > ROUTES_MAX {
+                self.require_all(|| {
+                    format!("stack {stack} would have more than {ROUTES_MAX} routes")
+                })?;
+            }
+        }
+
+        for resource in Resource::OF_WORKERS {
+            let added = specs
+                .iter()
+                .map(|it| self.fleet.added_reservation(resource, it));
+            let added = added.sum::<u64>();
+            if added > 0
+                && let Err(reason) = self
+                    .fleet
+                    .holdings(resource)
+                    .usage(Some(stack))
+                    .check(stack, added)
+            {
+                self.require_all(|| reason)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Published ports conflict for every caller. Those of `mode: host` and of the host's network
+    /// do not, because two services may run on different workers. But then one could take the
+    /// worker of the other.
     fn check_ports(&self, spec: &Spec, own: &[&Spec], others: &[&Spec]) -> Result<(), Overlap> {
         for port in &spec.ports {
             let number = port.host;
@@ -144,9 +223,12 @@ impl<'a> Claims<'a> {
             }
         }
 
-        for number in spec.host_ports() {
-            let has_port = |other: &&&Spec| other.host_ports().contains(&number);
-            if own.iter().any(|own| has_port(&own)) {
+        for number in BTreeSet::from_iter(taken_ports(spec)) {
+            let has_port = |other: &&&Spec| other.machine_ports().contains(&number);
+            if own
+                .iter()
+                .any(|own| taken_ports(own).any(|it| it == number))
+            {
                 continue;
             }
             for other in others.iter().filter(has_port) {
@@ -237,4 +319,11 @@ impl<'a> Claims<'a> {
             names.map(String::as_str).collect()
         })
     }
+}
+
+/// The ports of workers that a service publishes, has routes on, or listens on itself.
+fn taken_ports(spec: &Spec) -> impl Iterator<Item = u16> {
+    let published = spec.ports.iter().map(|port| port.host);
+    let routed = spec.routes.iter().flat_map(Route::ports);
+    published.chain(routed).chain(spec.machine_ports())
 }

@@ -5,6 +5,7 @@
 //! service may in turn write to the volume of another one, so the search is transitive.
 
 use crate::Fleet;
+use scheduler::model::Service;
 use service::Spec;
 use service::spec::Mount;
 use service::status::Phase;
@@ -23,23 +24,40 @@ impl Fleet {
     pub(crate) fn active_specs(&self) -> impl Iterator<Item = &Spec> {
         let services = self.view.services.values();
         let present = services.filter(|service| !service.removing);
-        let versions = present.flat_map(|service| {
-            let is_unfinished = matches!(
-                service.rollout.phase,
-                Phase::Running | Phase::Paused | Phase::RollingBack
-            );
-            let previous = service.previous.as_ref().filter(|_| is_unfinished);
-            [&service.current].into_iter().chain(previous)
-        });
-        let specs = versions.map(|version| &*version.spec);
-        specs.chain(self.upcoming_specs())
+        present.flat_map(rollout_specs).chain(self.upcoming_specs())
     }
+
+    /// The active specifications, and those of tasks that have yet to stop.
+    fn consuming_specs(&self) -> impl Iterator<Item = &Spec> {
+        let running = self.view.tasks.values().filter(|task| !task.state.is_end());
+        let versions = BTreeSet::from_iter(running.map(|task| (task.service, task.version)));
+        let of_tasks = versions.into_iter().filter_map(|(id, version)| {
+            let kept = self.specs.get(&(id, version)).map(|spec| &**spec);
+            self.view.services.get(&id)?.spec_of(version).or(kept)
+        });
+
+        let mut seen = BTreeSet::new();
+        let specs = self.active_specs().chain(of_tasks);
+        specs.filter(move |spec| seen.insert(std::ptr::from_ref(*spec)))
+    }
+}
+
+/// The current specification of a service, and the one to which a failure would roll it back.
+pub(crate) fn rollout_specs(service: &Service) -> impl Iterator<Item = &Spec> {
+    let is_unfinished = !service.current.rolled_out
+        || matches!(
+            service.rollout.phase,
+            Phase::Running | Phase::Paused | Phase::RollingBack
+        );
+    let previous = service.previous.as_ref().filter(|_| is_unfinished);
+    let versions = [&service.current].into_iter().chain(previous);
+    versions.map(|version| &*version.spec)
 }
 
 impl<'a> Consumers<'a> {
     pub fn new(fleet: &'a Fleet) -> Self {
         let mut mounts = BTreeMap::<_, Vec<_>>::new();
-        for spec in fleet.active_specs() {
+        for spec in fleet.consuming_specs() {
             for mount in &spec.volumes {
                 let users = mounts.entry(mount.volume.as_str()).or_default();
                 users.push((spec, mount));
@@ -55,7 +73,7 @@ impl<'a> Consumers<'a> {
         let released = self.fleet.released_specs();
         let released = released.filter(|spec| stack.is_some() && spec.stack.as_deref() == stack);
 
-        let specs = self.fleet.active_specs().chain(released);
+        let specs = self.fleet.consuming_specs().chain(released);
         let mut found = Vec::from_iter(specs.filter(|spec| spec.uses_secret(name)));
         found.extend(self.reach(found.iter().flat_map(|spec| written(spec)).collect()));
         found

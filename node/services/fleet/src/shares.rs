@@ -8,6 +8,7 @@
 //! Only growth is refused. A stack that is over its share keeps running, and can always shrink.
 
 use crate::Fleet;
+use crate::consumers::rollout_specs;
 use crate::records::Key;
 use base::error::Refusal;
 use base::feature_level;
@@ -15,6 +16,7 @@ use base::records::{CommandResult, EntryContext, Event, Refused, refuse};
 use scheduler::model::Volume;
 use service::Spec;
 use service::share::{Resource, Usage};
+use service::spec::Mount;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The limit for services with the smallest budget that the configuration allows.
@@ -69,8 +71,16 @@ impl Fleet {
                 }
             }
             Resource::Ports => {
-                for spec in services.map(|service| &service.current.spec) {
-                    add(spec.stack.as_deref(), port_count(spec));
+                for service in services {
+                    let ports = rollout_specs(service).map(port_count).fold(0, u64::max);
+                    add(service.current.spec.stack.as_deref(), ports);
+                }
+            }
+            Resource::ReservedMemory | Resource::ReservedMillicpus => {
+                for service in services {
+                    let amounts = rollout_specs(service).map(|it| self.reserved(resource, it));
+                    let stack = service.current.spec.stack.as_deref();
+                    add(stack, amounts.fold(0, u64::max));
                 }
             }
             Resource::Volumes => {
@@ -119,8 +129,37 @@ impl Fleet {
             (Resource::ServiceMemory, Some(budget)) => {
                 (budget / 2).clamp(SERVICE_BYTES_MIN, resource.limit())
             }
+            (Resource::ReservedMemory | Resource::ReservedMillicpus, _) => {
+                let workers = self.view.workers.values();
+                let capacities = workers.map(|worker| resource.amount_in(worker.capacity));
+                capacities
+                    .fold(0, u64::saturating_add)
+                    .min(resource.limit())
+            }
             _ => resource.limit(),
         }
+    }
+
+    /// What all tasks of `spec` reserve of `resource`.
+    fn reserved(&self, resource: Resource, spec: &Spec) -> u64 {
+        let each = resource.amount_in(spec.resources.reservations);
+        each.saturating_mul(self.tasks_of(spec))
+            .min(resource.limit())
+    }
+
+    /// How many more ports the service would have with `spec`.
+    pub(crate) fn added_ports(&self, spec: &Spec) -> u64 {
+        let old = self.service(&spec.name).into_iter().flat_map(rollout_specs);
+        port_count(spec).saturating_sub(old.map(port_count).fold(0, u64::max))
+    }
+
+    /// How much more of `resource` the service would reserve with `spec`.
+    pub(crate) fn added_reservation(&self, resource: Resource, spec: &Spec) -> u64 {
+        let old = self.service(&spec.name).into_iter().flat_map(rollout_specs);
+        let before = old
+            .map(|old| self.reserved(resource, old))
+            .fold(0, u64::max);
+        self.reserved(resource, spec).saturating_sub(before)
     }
 
     pub fn quota(&self, stack: &str, resource: Resource) -> Option<u64> {
@@ -209,8 +248,14 @@ impl Fleet {
         let old = self.service(&spec.name).map(|old| &*old.current.spec);
         self.check_share(Resource::Services, stack, old.is_none().into(), at)?;
 
-        let ports = port_count(spec).saturating_sub(old.map_or(0, port_count));
-        self.check_share(Resource::Ports, stack, ports, at)?;
+        self.check_share(Resource::Ports, stack, self.added_ports(spec), at)?;
+
+        // Without a quota, these limit only the stack's own key: see `claims`.
+        for resource in Resource::OF_WORKERS {
+            if stack.is_some_and(|stack| self.quota(stack, resource).is_some()) {
+                self.check_share(resource, stack, self.added_reservation(resource, spec), at)?;
+            }
+        }
 
         let before = old.map_or(0, |old| self.missing_volumes(old));
         let volumes = self.missing_volumes(spec).saturating_sub(before);
@@ -223,23 +268,28 @@ impl Fleet {
         volume: &Volume,
         at: EntryContext,
     ) -> Result<(), Refused> {
-        let added = self.volume_users(&volume.name).next().is_none().into();
+        let is_charged = self
+            .volume_users(&volume.name)
+            .any(|(service, mount)| self.missing_of_mount(&service.current.spec, mount) > 0);
+        let added = u64::from(!is_charged);
         self.check_share(Resource::Volumes, volume.stack.as_deref(), added, at)
     }
 
     /// The number of volumes that the tasks of `spec` have yet to create.
     fn missing_volumes(&self, spec: &Spec) -> u64 {
+        let mounts = spec.volumes.iter();
+        mounts.map(|mount| self.missing_of_mount(spec, mount)).sum()
+    }
+
+    fn missing_of_mount(&self, spec: &Spec, mount: &Mount) -> u64 {
         let volumes = &self.view.volumes;
-        let missing = spec.volumes.iter().map(|mount| {
-            if !mount.per_replica {
-                return u64::from(!volumes.contains_key(&mount.volume));
-            }
-            let slots = format!("{}-0", mount.volume)..format!("{}-:", mount.volume);
-            let existing = volumes.range(slots);
-            let existing = existing.filter(|(name, _)| spec.uses_volume(name, spec.replicas));
-            self.tasks_of(spec).saturating_sub(existing.count() as u64)
-        });
-        missing.sum()
+        if !mount.per_replica {
+            return u64::from(!volumes.contains_key(&mount.volume));
+        }
+        let slots = format!("{}-0", mount.volume)..format!("{}-:", mount.volume);
+        let existing = volumes.range(slots);
+        let existing = existing.filter(|(name, _)| spec.uses_volume(name, spec.replicas));
+        self.tasks_of(spec).saturating_sub(existing.count() as u64)
     }
 }
 

@@ -475,6 +475,7 @@ pub(crate) fn check_release(
         objects.check_creation(Kind::Secret, name, &stack)?;
         objects.add_secret(name.clone(), stack.clone());
     }
+    objects.check_amounts(&Vec::from_iter(submission.written().map(|it| &it.spec)))?;
     for service in submission.written() {
         objects.check_creation(Kind::Service, service.name(), &stack)?;
         check_spec(call, cluster, &objects, &service.spec)?;

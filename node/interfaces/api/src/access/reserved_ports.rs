@@ -8,6 +8,7 @@ use base::error::{Code, Error};
 use fleet::Fleet;
 use service::Spec;
 use service::builtin::Builtin;
+use service::ports::{DNS_PORT, PROXY_PORT};
 use service::spec::{PortMode, Protocol};
 use state::ClusterState;
 use std::collections::BTreeSet;
@@ -33,6 +34,14 @@ pub(crate) fn find(spec: &Spec, cluster: &ClusterState, api: &Api) -> Option<u16
 pub(crate) fn check_free(spec: &Spec, api: &Api) -> Result<(), Error> {
     let cluster = api.handle.cluster();
     check_builtin(spec, &cluster, api)?;
+    if let Some(port) = published(spec).find(|port| [DNS_PORT, PROXY_PORT].contains(port)) {
+        let message = format!(
+            "service {} cannot publish port {port}: workers use it for the names of services",
+            spec.name
+        );
+        return Err(Error::new(Code::InvalidArgument, message).hint("publish another port"));
+    }
+
     let workers = cluster.fleet.worker_details.values();
     let machines = Vec::from_iter(workers.filter_map(|details| Some(split(&details.address)?.0)));
     let ports = spec.ports.iter();

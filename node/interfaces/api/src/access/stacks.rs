@@ -231,6 +231,11 @@ impl<'a> StackAccess<'a> {
         checked.map_err(overlap_error)
     }
 
+    /// Checks how many ports, routes and reservations the services of a release add.
+    pub(super) fn check_amounts(&self, specs: &[&Spec]) -> Result<(), Error> {
+        self.claims.check_amounts(specs).map_err(overlap_error)
+    }
+
     /// Checks the consumers of the secret or volume to which the request writes.
     pub(super) fn check_written_object(&self, call: &ApiRequest) -> Result<(), Error> {
         if self.is_unlimited() {

@@ -21,8 +21,9 @@ pub(crate) async fn show(call: ApiRequest) -> Result<UsageResponse, Error> {
     let stack = call.required(&STACK);
     let status = call.api.handle.status();
 
-    let of_fleet = Resource::OF_FLEET.map(|resource| cluster.fleet.holdings(resource));
-    let mut limits = Vec::from_iter(of_fleet.iter().map(|all| all.usage(Some(&stack))));
+    let resources = Resource::OF_FLEET.into_iter().chain(Resource::OF_WORKERS);
+    let holdings = resources.map(|resource| cluster.fleet.holdings(resource));
+    let mut limits = Vec::from_iter(holdings.map(|all| all.usage(Some(&stack))));
     limits.push(cluster.partition_usage(&stack));
 
     let disk = Resource::ON_DISK.map(|resource| DiskUsage {

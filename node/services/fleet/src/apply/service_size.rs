@@ -43,6 +43,7 @@ impl Fleet {
         // Each update adds a kept specification. A stack over its share must be able to make one.
         let tasks_before = own.map_or(0, |service| self.tasks_of(&service.current.spec));
         let is_smaller = self.tasks_of(spec) <= tasks_before
+            && task_bytes(spec) <= size.task_bytes
             && own.is_some_and(|service| spec_bytes(spec) <= spec_bytes(&service.current.spec));
         if !is_smaller {
             let stack = spec.stack.as_deref();

@@ -223,6 +223,9 @@ impl Fleet {
         let service = self.present_service(name)?;
         if let Some(target) = service.rollback_target() {
             self.check_ports(&target.spec)?;
+            if at.feature_level >= base::feature_level::V0_3 {
+                self.check_service_size(&target.spec, at)?;
+            }
         } else {
             let reason = match service.rollout.phase {
                 Phase::RollingBack => "is already rolling back to its previous version",

@@ -190,12 +190,11 @@ impl Fleet {
         self.release_service(stack, self.stacks.get(stack)?.target(), name)
     }
 
-    /// What releases in progress may still write, also when they are rolled back.
+    /// What releases in progress may still write, and what the next failed one would restore.
     pub(crate) fn upcoming_specs(&self) -> impl Iterator<Item = &Spec> {
-        let active = self.stacks.iter();
-        let active = active.filter(|(_, stack)| stack.progress.is_some());
-        active.flat_map(|(name, stack)| {
-            let numbers = [stack.current, stack.newest().map(|info| info.number)];
+        self.stacks.iter().flat_map(|(name, stack)| {
+            let in_progress = stack.newest().filter(|_| stack.progress.is_some());
+            let numbers = [stack.current, in_progress.map(|info| info.number)];
             let releases = numbers.into_iter().flatten();
             let services = releases.flat_map(|number| self.release_services(name, number));
             services.map(|service| &service.spec)

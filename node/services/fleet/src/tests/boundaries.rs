@@ -32,12 +32,20 @@ fn an_overlapping_claim_needs_both_stacks() {
     let mut test = TestFleet::new();
     test.create(member("shop-test", "edge", port(8443, "host")));
     test.create(member("shop-test", "web", route("a.b.c.test", 0, None)));
+    let container = json!({ "host_network": true });
+    let fields = json!({ "image": "agent", "container": container, "expose": [9100] });
+    test.create(member("shop-test", "agent", fields));
 
     for (name, fields) in [
         ("test-db", json!({})),
         ("db", mounting("shop-test-data", false)),
         ("db", mounting("shop-test", true)),
+        (
+            "db",
+            json!({ "placement": { "with_volumes": ["shop-test-data"] } }),
+        ),
         ("web", port(8443, "host")),
+        ("web", port(9100, "ingress")),
         ("web", route("a.b.c.test", 8080, None)),
         ("web", route("*.b.c.test", 0, None)),
     ] {
@@ -49,6 +57,26 @@ fn an_overlapping_claim_needs_both_stacks() {
     test.create(member("shop", "web", json!({})));
     let spec = member("shop-test", "db", mounting("shop-test-data", false));
     assert!(test.may_claim("operate:stack/shop-test", &spec));
+}
+
+#[test]
+fn a_key_reserves_at_most_half_of_what_other_stacks_leave() {
+    let mut test = TestFleet::with_workers(&["w"]);
+    let workers = &mut test.cluster.fleet.view.workers;
+    let id = *workers.keys().next().unwrap();
+    workers.get_mut(&id).unwrap().capacity.memory_bytes = 8 << 30;
+    let reserving = |gib: u64| {
+        let resources = json!({ "reservations": { "memory_bytes": gib << 30 } });
+        member(
+            "shop",
+            "db",
+            json!({ "replicas": 1, "resources": resources }),
+        )
+    };
+
+    assert!(test.may_claim("operate:stack/shop", &reserving(4)));
+    assert!(!test.may_claim("operate:stack/shop", &reserving(5)));
+    assert!(test.may_claim("operate", &reserving(5)));
 }
 
 #[test]
@@ -82,6 +110,35 @@ fn not_even_an_admin_mounts_a_volume_that_only_looks_like_its_own() {
     let spec = member("shop-billing", "db", mounting("shop-billing-data", false));
     test.refused(Command::ServiceCreate { spec }, "belongs to stack shop");
     test.create(member("blog", "db", mounting("shop-billing-data", false)));
+}
+
+#[test]
+fn a_removed_service_consumes_until_its_task_has_ended() {
+    let mut test = TestFleet::with_workers(&["w"]);
+    let mut job = member("shop", "job", mounting("shop-scripts", false));
+    job.replicas = 1;
+    test.create(job);
+    test.converge();
+    let task = test.cluster.fleet.view.tasks.values().next().unwrap().id.0;
+    test.report(task, State::Running);
+    let is_consumed = |test: &TestFleet| {
+        let consumers = Consumers::new(&test.cluster.fleet);
+        !consumers.of_volume("shop-scripts").is_empty()
+    };
+
+    let id = test.service("shop-job").id;
+    test.cluster
+        .fleet
+        .view
+        .services
+        .get_mut(&id)
+        .unwrap()
+        .removing = true;
+    assert!(is_consumed(&test));
+
+    let tasks = &mut test.cluster.fleet.view.tasks;
+    tasks.get_mut(&TaskId(task)).unwrap().state = State::Stopped;
+    assert!(!is_consumed(&test));
 }
 
 #[test]
@@ -139,6 +196,8 @@ fn take(test: &TestFleet, resource: Resource, stack: &str, step: u16) -> Command
     };
     match resource {
         Resource::Partitions
+        | Resource::ReservedMemory
+        | Resource::ReservedMillicpus
         | Resource::VolumeBytes
         | Resource::TopicBytes
         | Resource::KeyBytes => {

@@ -364,6 +364,8 @@ pub(crate) async fn make_tables(
             peer_health::take_out(&mut table, &down.borrow_and_update());
             certificates.fill(&mut table, catalog.worker, catalog.services.values());
             table.remove_ports(&reserved_ports, "reserved here");
+            let of_names = [service::ports::DNS_PORT, service::ports::PROXY_PORT];
+            table.remove_ports(&of_names, "reserved for the names of services");
             table
         };
         tables.send_if_modified(|known| {
