@@ -119,7 +119,7 @@ pub enum Reason {
     Copies { max: u32 },
     /// Its assignments would become too large.
     #[error(
-        "specifications and secrets of its tasks would exceed {} (needs {}): add workers, or scale large services down",
+        "specifications and secrets of its tasks would exceed {}, or their stack's half of what is left (needs {}): add workers, or scale large services down",
         bytes(ASSIGNMENT_BYTES_MAX), bytes(*.needs)
     )]
     AssignmentSize {
@@ -132,6 +132,7 @@ pub enum Reason {
 #[derive(Clone, Debug)]
 pub struct Requirements<'a> {
     service: ServiceId,
+    pub(super) stack: Option<&'a str>,
     global: bool,
     image: bool,
     is_one_off: bool,
@@ -172,6 +173,7 @@ impl<'a> Requirements<'a> {
         let binds = binds.filter(|bind| spec.mode != Mode::Global && bind.is_local_data());
         Requirements {
             service,
+            stack: spec.stack.as_deref(),
             global: spec.mode == Mode::Global,
             image: spec.image.is_some(),
             is_one_off: spec.one_off.is_some(),
@@ -291,7 +293,7 @@ impl<'a> Requirements<'a> {
             return Err(Reason::Copies { max });
         }
         let needs = self.assignment_bytes;
-        if needs > usage.free_assignment_bytes(worker.id) {
+        if needs > usage.free_assignment_bytes(worker.id, self.stack) {
             return Err(Reason::AssignmentSize { needs });
         }
         Ok(())

@@ -345,7 +345,7 @@ impl<'a> Placer<'a> {
         // The queues of a batch must choose only what a comparison of all workers could.
         debug_assert_eq!(need.fits(self.view, &self.usage, worker, task.slot), Ok(()));
         self.usage
-            .add_assignment_bytes(worker.id, need.assignment_bytes);
+            .add_assignment_bytes(worker.id, need.stack, need.assignment_bytes);
         self.usage.place(task, worker.id);
         self.changes.push(Change::Assign {
             task: task.id,

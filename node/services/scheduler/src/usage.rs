@@ -28,6 +28,8 @@ pub struct ClusterUsage {
     replaced: BTreeSet<(ServiceId, u64)>,
     /// Size of the assignments of each worker. Only the leader counts it.
     assignment_bytes: BTreeMap<WorkerId, u64>,
+    /// The part of each stack in that.
+    stack_bytes: BTreeMap<String, BTreeMap<WorkerId, u64>>,
     /// Only the leader knows them.
     pub(super) volume_groups: VolumeGroups,
 }
@@ -82,19 +84,40 @@ impl ClusterUsage {
         usage.volume_groups = VolumeGroups::new(view, &usage.volumes);
         for task in view.tasks.values() {
             if let Some(worker) = task.worker {
-                usage.add_assignment_bytes(worker, of_assigned_task(view, task));
+                usage.add_assignment(view, worker, task);
             }
         }
         usage
     }
 
-    pub(super) fn add_assignment_bytes(&mut self, worker: WorkerId, bytes: u64) {
-        *self.assignment_bytes.entry(worker).or_default() += bytes;
+    fn add_assignment(&mut self, view: &ClusterView, worker: WorkerId, task: &Task) {
+        let service = view.services.get(&task.service);
+        let stack = service.and_then(|service| service.current.spec.stack.as_deref());
+        self.add_assignment_bytes(worker, stack, of_assigned_task(view, task));
     }
 
-    pub(super) fn free_assignment_bytes(&self, worker: WorkerId) -> u64 {
+    pub(super) fn add_assignment_bytes(
+        &mut self,
+        worker: WorkerId,
+        stack: Option<&str>,
+        bytes: u64,
+    ) {
+        *self.assignment_bytes.entry(worker).or_default() += bytes;
+        if let Some(stack) = stack {
+            let of_stack = self.stack_bytes.entry(stack.to_owned()).or_default();
+            *of_stack.entry(worker).or_default() += bytes;
+        }
+    }
+
+    /// A stack may hold as much as stays free.
+    pub(super) fn free_assignment_bytes(&self, worker: WorkerId, stack: Option<&str>) -> u64 {
         let used = self.assignment_bytes.get(&worker);
-        ASSIGNMENT_BYTES_MAX.saturating_sub(used.copied().unwrap_or(0))
+        let free = ASSIGNMENT_BYTES_MAX.saturating_sub(used.copied().unwrap_or(0));
+        let Some(stack) = stack else {
+            return free;
+        };
+        let own = self.stack_bytes.get(stack).and_then(|all| all.get(&worker));
+        free.saturating_sub(own.copied().unwrap_or(0)) / 2
     }
 
     /// Counts the usage of `workers` only, without volumes.
@@ -120,8 +143,7 @@ impl ClusterUsage {
         let mut usage = ClusterUsage::default();
         let tasks = || view.tasks.of_worker(worker).filter(|task| !ends(task));
         usage.count(tasks(), context);
-        let sizes = tasks().map(|task| of_assigned_task(view, task));
-        usage.add_assignment_bytes(worker, sizes.sum());
+        tasks().for_each(|task| usage.add_assignment(view, worker, task));
         usage
     }
 
