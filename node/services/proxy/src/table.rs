@@ -266,7 +266,8 @@ impl Table {
     }
 
     /// As [`Table::resolve`], for a container. It knows only the services in its `networks`, but
-    /// those of other stacks also by their short names and aliases. Its own stack comes first.
+    /// those of other stacks also by their short names and aliases. Its own stack comes first,
+    /// and then full names, so that no stack can take those of another.
     pub fn resolve_in(
         &self,
         name: &str,
@@ -280,9 +281,9 @@ impl Table {
                 .filter(|(_, service)| is_visible(service))
         };
         let name = name.to_ascii_lowercase().replace('_', "-");
-        let by_name = || {
+        let by_name = |is_named: fn(&Service, &str) -> bool| {
             let (slot, name) = slot_and_service(&name)?;
-            let (id, service) = visible().find(|(_, service)| service.is_named(name))?;
+            let (id, service) = visible().find(|(_, service)| is_named(service, name))?;
             slot.is_none_or(|slot| service.has_slot(slot))
                 .then_some((*id, slot))
         };
@@ -304,9 +305,10 @@ impl Table {
         };
         self.resolve(&name, stack)
             .filter(|(id, _)| is_visible(&self.services[id]))
-            .or_else(by_name)
-            .or_else(by_alias)
+            .or_else(|| by_name(|service, name| service.name == name))
             .or_else(by_host_name)
+            .or_else(|| by_name(Service::is_named))
+            .or_else(by_alias)
             .or_else(with_network)
     }
 
