@@ -119,6 +119,7 @@ fn options(schedule: BackupSchedule, leader: String) -> Options {
             all_volumes: schedule.all_volumes,
             without_volumes: schedule.without_volumes,
             pause_max: schedule.pause_ms_max.map(Duration::from_millis),
+            delay_max: Some(Duration::from_millis(schedule.interval_ms).saturating_mul(2)),
         },
         ..Options::default()
     }

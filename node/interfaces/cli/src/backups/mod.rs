@@ -71,6 +71,7 @@ pub async fn run(
                     all_volumes: volumes.all_volumes,
                     without_volumes: volumes.without_volumes,
                     pause_max: volumes.max_pause,
+                    delay_max: None,
                 },
             };
             let remote = remote()?;

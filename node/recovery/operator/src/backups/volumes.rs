@@ -25,7 +25,7 @@ use service::{Spec, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A command that hangs must not prevent all later backups.
+/// Time for all commands of a stack. One that hangs must not prevent all later backups.
 const COMMAND_TIMEOUT: Duration = Duration::from_hours(4);
 /// How much of a failed command's last errors is shown.
 const OUTPUT_BYTES_MAX: usize = 300;
@@ -39,6 +39,17 @@ pub struct VolumeChoice {
     pub without_volumes: bool,
     /// How long the writers of a volume may be frozen; the managers have a default.
     pub pause_max: Option<Duration>,
+    /// How long the commands of one stack may delay the backup of another. None: four hours.
+    pub delay_max: Option<Duration>,
+}
+
+/// The backup commands of one run.
+struct Commands {
+    results: BTreeMap<TaskId, Result<(), String>>,
+    /// The time that each stack gets.
+    budget: Duration,
+    /// By stack, or by service if it has none.
+    spent: BTreeMap<String, Duration>,
 }
 
 /// Stores the chosen volumes and adds them to the manifest. One that fails does not cost the rest
@@ -74,7 +85,14 @@ pub(super) async fn store(
         .iter()
         .map(|volume| StoredVolume::new(&volume.name))
         .collect();
-    let (backup, mut results) = (manifest.object_name(), BTreeMap::new());
+    let backup = manifest.object_name();
+    let has_neighbours = volumes.iter().any(|it| it.stack != volumes[0].stack);
+    let delay_max = choice.delay_max.filter(|_| has_neighbours);
+    let mut commands = Commands {
+        results: BTreeMap::new(),
+        budget: COMMAND_TIMEOUT.min(delay_max.unwrap_or(Duration::MAX)),
+        spent: BTreeMap::new(),
+    };
     for group in groups(&volumes) {
         let has_commands = group.iter().any(|at| {
             specs
@@ -87,7 +105,7 @@ pub(super) async fn store(
             for &at in &group {
                 let preparing = async {
                     for spec in &specs {
-                        prepare(remote, spec, &volumes[at], &mut results).await?;
+                        prepare(remote, spec, &volumes[at], &mut commands).await?;
                     }
                     Ok(())
                 };
@@ -424,12 +442,12 @@ fn command_for<'s>(spec: &'s Spec, volume: &VolumeInfo) -> Option<&'s [String]> 
     (!command.is_empty() && spec.replicas > 0 && spec.backs_up(&volume.name)).then_some(command)
 }
 
-/// Runs the command of `spec` in a task that has `volume`, unless `results` has that task.
+/// Runs the command of `spec` in a task that has `volume`, unless it has already run there.
 async fn prepare(
     remote: &Remote,
     spec: &Spec,
     volume: &VolumeInfo,
-    results: &mut BTreeMap<TaskId, Result<(), String>>,
+    commands: &mut Commands,
 ) -> Result<(), Error> {
     let Some(command) = command_for(spec, volume) else {
         return Ok(());
@@ -439,18 +457,27 @@ async fn prepare(
     let mut tasks = remote.list(call).await?.0.tasks.into_iter();
     let task = tasks.find(|task| task.state == State::Running && volume.tasks.contains(&task.id));
     let task = task.ok_or_else(|| failed("no task is running"))?.id;
-    let result = match results.remove(&task) {
-        Some(result) => result,
-        None => match remote
-            .clock
-            .timeout(COMMAND_TIMEOUT, exec(remote, task, command))
-            .await
-        {
-            Ok(ended) => ended.map_err(|error| reason(&error)),
-            Err(elapsed) => Err(elapsed.to_string()),
-        },
+    if let Some(result) = commands.results.get(&task) {
+        return result.clone().map_err(|why| failed(&why));
+    }
+
+    let owner = spec.stack.as_ref().unwrap_or(&spec.name);
+    let spent = commands.spent.entry(owner.clone()).or_default();
+    let began = remote.clock.now();
+    let left = commands.budget.saturating_sub(*spent);
+    let result = match remote
+        .clock
+        .timeout(left, exec(remote, task, command))
+        .await
+    {
+        Ok(ended) => ended.map_err(|error| reason(&error)),
+        Err(_) => Err(format!(
+            "timeout: the commands of {owner} may take {} s in each backup",
+            commands.budget.as_secs()
+        )),
     };
-    results.insert(task, result.clone());
+    *spent += remote.clock.now().since(began);
+    commands.results.insert(task, result.clone());
     result.map_err(|why| failed(&why))
 }
 
