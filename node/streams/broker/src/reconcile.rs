@@ -516,12 +516,22 @@ impl Reconciler {
 
     /// Transfers partitions to the brokers that should lead them, if they are connected. So the
     /// load is spread again after a restart. The leader of the committed offsets stays where it is:
-    /// each change interrupts the commits and transactions of all clients.
+    /// each change interrupts the commits and transactions of all clients. A broker whose disk is
+    /// full refuses records, so it leads only if no other one can.
     async fn return_leaderships(&mut self, streams: &Streams, status: &Status) -> Duration {
         let now = self.shared.clock.now();
         let mut pause = CHECK_INTERVAL;
+        let is_full = |node: &NodeId| streams.brokers.get(node).is_some_and(|it| it.is_full);
+        let must_leave = is_full(&status.id);
+        let delay = if must_leave {
+            RETRY_PAUSE
+        } else {
+            RETURN_AFTER
+        };
         for (group, partition) in streams.partitions.iter() {
-            let first = partition.replicas.first().copied().unwrap_or_default();
+            let mut candidates = partition.replicas.iter().filter(|node| !is_full(node));
+            let first = candidates.find(|node| !must_leave || status.is_connected(**node));
+            let first = first.copied().unwrap_or(status.id);
             let term = self.shared.leads(*group);
             let term = term.filter(|_| partition.topic != OFFSETS);
             let Some(term) = term.filter(|_| first != status.id && status.is_connected(first))
@@ -529,10 +539,11 @@ impl Reconciler {
                 self.returns.remove(group);
                 continue;
             };
-            let due = (term, now.plus(RETURN_AFTER));
+            let due = (term, now.plus(delay));
             let (since, at) = *self.returns.entry(*group).or_insert(due);
             if since != term {
                 self.returns.insert(*group, due);
+                pause = pause.min(delay);
             } else if at > now {
                 pause = pause.min(at.since(now));
             } else {

@@ -14,6 +14,9 @@ use topics::OFFSETS;
 /// A full stack may write again when it has this fraction of `Knobs::disk_low_bytes`, and the sizes
 /// are reported in steps of at least this much. Each change is an entry in the control log.
 const STEP_DIVISOR: u64 = 16;
+/// For this many checks after the broker's start, its followers replay their logs and catch up.
+/// That is no growth of their stacks. What producers add meanwhile is charged by the leaders.
+const RECOVERY_CHECKS: u64 = 60;
 
 /// What the cluster should know: see [`topics::BrokerDetails`].
 #[derive(Clone, Default)]
@@ -27,10 +30,12 @@ pub(crate) struct Accounts {
     ledger: Ledger<GroupId>,
     /// The last known size of each replica.
     sizes: BTreeMap<GroupId, u64>,
+    checks: u64,
 }
 
 impl Accounts {
-    /// Reads the sizes of the replicas. One whose files are in use keeps its last size.
+    /// Reads the sizes of the replicas. One whose files are in use keeps its last size, and one
+    /// that installs a snapshot has none.
     pub(crate) async fn measure(&mut self, shared: &Shared, thread: &IoThread) {
         let locals: Vec<_> = (lock(&shared.locals).iter())
             .map(|(group, local)| (*group, Arc::clone(local)))
@@ -42,9 +47,11 @@ impl Accounts {
 
         let measuring = thread.run(move || {
             let sizes = locals.into_iter().filter_map(|(group, local)| {
-                let log = local.log.try_lock().ok();
-                let bytes = log.and_then(|log| Some(log.as_ref()?.bytes()));
-                Some((group, bytes.or_else(|| known.remove(&group))?))
+                let bytes = match local.log.try_lock() {
+                    Ok(log) => log.as_ref()?.bytes(),
+                    Err(_) => known.remove(&group)?,
+                };
+                Some((group, bytes))
             });
             sizes.collect()
         });
@@ -55,15 +62,18 @@ impl Accounts {
     pub(crate) fn update(&mut self, shared: &Shared, reserves: Reserves, disk: DiskSpace) {
         let view = shared.control.view();
         let me = shared.control.id();
+        self.checks += 1;
         let mut holdings = BTreeMap::new();
         for (group, partition) in view.streams().partitions.iter() {
             if partition.has_replica(me) && partition.topic != OFFSETS {
                 let bytes = self.sizes.get(group).copied();
+                let is_recovering =
+                    self.checks <= RECOVERY_CHECKS && shared.leads(*group).is_none();
                 let holding = Holding {
                     stack: stack_of(&partition.topic).unwrap_or_default().to_owned(),
                     bytes: bytes.unwrap_or(0),
                     unwritten_bytes: 0,
-                    is_exempt: bytes.is_none() || !partition.voters.contains(&me),
+                    is_exempt: bytes.is_none() || is_recovering || !partition.voters.contains(&me),
                 };
                 holdings.insert(*group, holding);
             }
