@@ -33,6 +33,8 @@ pub(super) struct Namespaces {
     next_check: Instant,
     stored: BTreeMap<String, Namespace>,
     ledger: Ledger<String>,
+    /// For each namespace, the size from which its history is compacted.
+    history_bytes_max: BTreeMap<String, u64>,
     /// What was last derived from those two, in the order of the prefixes.
     pub(super) statuses: Arc<Vec<NamespaceStatus>>,
 }
@@ -55,7 +57,7 @@ impl Namespaces {
         fleet: &Fleet,
         knobs: &Knobs,
     ) {
-        self.stored = stored;
+        let before = std::mem::replace(&mut self.stored, stored);
         if let Some((size, free)) = disk {
             let holdings = self.stored.iter().map(|(prefix, namespace)| {
                 let holding = Holding {
@@ -75,6 +77,23 @@ impl Namespaces {
             limit_bytes: self.limit(prefix, fleet, knobs),
         });
         let statuses = Vec::from_iter(statuses);
+
+        let mut thresholds = BTreeMap::new();
+        for status in &statuses {
+            let prefix = &status.prefix;
+            let bytes = status.state.bytes;
+            // Other stacks can lower the limit. It counts only if the namespace has grown up to
+            // it, where a compaction is better than refused writes.
+            let has_grown = before.get(prefix).is_some_and(|old| old.bytes < bytes);
+            let limit = if has_grown && bytes >= status.limit_bytes / 10 * 9 {
+                status.limit_bytes
+            } else {
+                self.quota(prefix, fleet)
+            };
+            thresholds.insert(prefix.clone(), knobs.history_bytes.min(limit / 2));
+        }
+        self.history_bytes_max = thresholds;
+
         if *self.statuses != statuses {
             self.statuses = Arc::new(statuses);
         }
@@ -102,16 +121,11 @@ impl Namespaces {
     /// The next compaction that the leader should propose. `compacted` is that of the store.
     ///
     /// A namespace loses history only for its own size, and half of its revisions at a time.
-    pub(super) fn due(
-        &self,
-        latest: u64,
-        compacted: u64,
-        knobs: &Knobs,
-    ) -> Option<CompactNamespace> {
+    pub(super) fn due(&self, latest: u64, compacted: u64) -> Option<CompactNamespace> {
         self.statuses.iter().find_map(|status| {
             let state = &status.state;
             let from = state.compacted.max(compacted);
-            let history_bytes_max = knobs.history_bytes.min(status.limit_bytes / 2);
+            let history_bytes_max = *self.history_bytes_max.get(&status.prefix)?;
             let is_obsolete = state.bytes == 0 && state.compacted <= compacted;
             let revision = if !state.sweep_from.is_empty() || is_obsolete {
                 0
@@ -137,13 +151,22 @@ impl Namespaces {
         let small = (knobs.disk_low_bytes / SMALL_DIVISOR).saturating_sub(held);
         let on_disk = (self.ledger.available(stack) / DISK_FACTOR).max(small);
         let own_bytes = own.map_or(0, |own| own.bytes);
-        let of_admin = fleet.quota(stack, Resource::KeyBytes);
-        let of_admin = of_admin.map(|quota| quota.saturating_sub(held - own_bytes));
-        let of_service = spec.and_then(|spec| spec.builtin_settings.quota_bytes);
+        own_bytes
+            .saturating_add(on_disk)
+            .min(self.quota(prefix, fleet))
+    }
 
-        let quota = of_service.unwrap_or(QUOTA_BYTES_DEFAULT);
-        let limit = own_bytes.saturating_add(on_disk).min(quota);
-        limit.min(of_admin.unwrap_or(u64::MAX))
+    /// The limit of a namespace that does not depend on the disk.
+    fn quota(&self, prefix: &str, fleet: &Fleet) -> u64 {
+        let stack = stack_of(prefix);
+        let others = self.of_stack(stack).filter(|(other, _)| *other != prefix);
+        let others_bytes: u64 = others.map(|(_, state)| state.bytes).sum();
+        let of_admin = fleet.quota(stack, Resource::KeyBytes);
+        let of_admin = of_admin.map_or(u64::MAX, |quota| quota.saturating_sub(others_bytes));
+
+        let spec = fleet.builtin_service(prefix);
+        let of_service = spec.and_then(|spec| spec.builtin_settings.quota_bytes);
+        of_service.unwrap_or(QUOTA_BYTES_DEFAULT).min(of_admin)
     }
 
     fn of_stack(&self, stack: &str) -> impl Iterator<Item = (&String, &Namespace)> {
@@ -195,7 +218,7 @@ mod tests {
             }
 
             assert_eq!(held == QUOTA_BYTES_DEFAULT, free == DISK);
-            assert!(namespaces.limit(SHOP, &fleet, &knobs) > 180 << 20);
+            assert!(namespaces.limit(SHOP, &fleet, &knobs) > 140 << 20);
         }
     }
 
@@ -211,8 +234,20 @@ mod tests {
                 stored.map(|(prefix, bytes)| (prefix.to_owned(), with_bytes(bytes, bytes)));
             namespaces.update(stored.into(), None, &fleet, &knobs);
 
-            let due = namespaces.due(100, 20, &knobs);
+            let due = namespaces.due(100, 20);
             assert_eq!(due.map(|due| (due.prefix, due.revision)), expected);
+        }
+    }
+
+    #[test]
+    fn a_full_disk_costs_history_only_if_the_namespace_grows() {
+        let fleet = Fleet::default();
+        let knobs = Knobs::default();
+        let mut namespaces = Namespaces::default();
+        for (mib, is_due) in [(60, false), (60, false), (61, true)] {
+            let stored = [(SHOP.to_owned(), with_bytes(mib << 20, 50 << 20))];
+            namespaces.update(stored.into(), Some((100 << 30, 0)), &fleet, &knobs);
+            assert_eq!(namespaces.due(100, 20).is_some(), is_due);
         }
     }
 }

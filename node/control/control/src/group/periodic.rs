@@ -84,7 +84,7 @@ impl Control {
         }
 
         let compacted = self.retention.history.compacted;
-        let Some(compact) = self.namespaces.due(self.revision.0, compacted.0, knobs) else {
+        let Some(compact) = self.namespaces.due(self.revision.0, compacted.0) else {
             return;
         };
         let site = self.shared.cluster.cluster().site.clone();
