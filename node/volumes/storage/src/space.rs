@@ -4,8 +4,9 @@
 //! enforced above: the writer's worker asks here, and tells ext4, which returns `ENOSPC`. Each
 //! replica has its own account of its disk ([`Ledger`]).
 //!
-//! The volumes of a stack all see the same available space, and can take it at the same moment. If
-//! a stack has written far too much that way, its writes wait, and those of the others go on.
+//! The volumes of a stack each see an equal part of its space, so together they cannot exceed it.
+//! Two stacks can still take the common space at the same moment. If one has written far too much
+//! that way, its writes wait, and those of the others go on.
 
 use crate::context::{Context, Service};
 use crate::resync::{internal, local_replica};
@@ -114,17 +115,20 @@ async fn offer(context: &Context, group: GroupId, used_bytes: u64) -> Result<Off
 
     let (reserves, disk) = measure_disk(context).await?;
     let holdings = holdings(context);
-    let mut ledger = lock(&context.space.ledger);
-    ledger.update(reserves, disk.size, disk.free, holdings);
-
     let desired = context.with_group(group, |group| (group.stack.clone(), group.quota_bytes));
     let (stack, quota_bytes) = desired.unwrap_or_default();
+    let siblings = holdings.values().filter(|holding| holding.stack == stack);
+    let parts = siblings.count().max(1) as u64;
+
+    let mut ledger = lock(&context.space.ledger);
+    ledger.update(reserves, disk.size, disk.free, holdings);
     let within_quota = quota_bytes.map(|quota| quota.saturating_sub(ledger.held(&stack)));
+    let allowance = ledger
+        .allowance(&stack)
+        .min(within_quota.unwrap_or(u64::MAX));
     Ok(Offer {
-        allowance_bytes: ledger
-            .allowance(&stack)
-            .min(within_quota.unwrap_or(u64::MAX)),
-        spare_bytes: ledger.spare(),
+        allowance_bytes: allowance / parts,
+        spare_bytes: ledger.spare().div_ceil(parts),
         is_overdrawn: ledger.is_overdrawn(&stack),
     })
 }

@@ -18,12 +18,44 @@ const CHANGE_BYTES_MIN: u64 = 1 << 20;
 /// A volume is full if less than a quarter of its usage is available, within these bounds. It is
 /// rarely zero: a database undoes the write that has failed with `ENOSPC`.
 const FULL_BYTES: (u64, u64) = (1 << 20, 32 << 20);
+const INODE_BYTES: u64 = 256;
 
 /// The space of a file system, bytes.
 #[derive(Clone, Copy)]
 pub(super) struct Usage {
     pub(super) total: u64,
     pub(super) used: u64,
+}
+
+/// ext4 never discards its inode tables, so deleting empty files frees nothing on the replicas.
+/// Their owner gets some of that space back all the same, once.
+#[derive(Default)]
+struct FreedInodes {
+    peak: u64,
+    current: u64,
+    /// The usage from which the refund counts. None while the volume has space without it.
+    base_bytes: Option<u64>,
+}
+
+impl FreedInodes {
+    fn record(&mut self, inodes: u64) {
+        self.current = inodes;
+        self.peak = self.peak.max(inodes);
+    }
+
+    /// Adds the refund to the `available` bytes of the replicas.
+    fn refund(&mut self, used: u64, available: u64) -> u64 {
+        let refund = ((self.peak - self.current) * INODE_BYTES).min(FULL_BYTES.1);
+        if available >= FULL_BYTES.1 {
+            self.base_bytes = None;
+            self.peak = self.current;
+            return available;
+        }
+
+        let base = self.base_bytes.map_or(used, |base| base.min(used));
+        self.base_bytes = Some(base);
+        available.max(refund.saturating_sub(used - base))
+    }
 }
 
 /// The last response of the replicas.
@@ -60,6 +92,7 @@ pub(super) struct Limiter<'a> {
     device: &'a Arc<dyn Device>,
     io_thread: IoThread,
     control: Option<Stream>,
+    freed_inodes: FreedInodes,
 }
 
 impl<'a> Limiter<'a> {
@@ -76,6 +109,7 @@ impl<'a> Limiter<'a> {
             device,
             io_thread: mounts.env.io_threads.open("volume-space"),
             control: None,
+            freed_inodes: FreedInodes::default(),
         }
     }
 
@@ -105,6 +139,8 @@ impl<'a> Limiter<'a> {
         let path = self.mounts.path(self.name);
         let reading = self.io_thread.run(move || rustix::fs::statvfs(path));
         let stat = reading.await.ok()?.ok()?;
+        let inodes = stat.f_files.saturating_sub(stat.f_ffree);
+        self.freed_inodes.record(inodes);
         Some(Usage {
             total: stat.f_blocks * stat.f_frsize,
             used: stat.f_blocks.saturating_sub(stat.f_bfree) * stat.f_frsize,
@@ -115,6 +151,7 @@ impl<'a> Limiter<'a> {
         let clock = &self.mounts.env.clock;
         let asking = clock.timeout(REQUEST_TIMEOUT, self.ask_replicas(usage));
         let available = asking.await.ok().flatten();
+        let available = available.map(|bytes| self.freed_inodes.refund(usage.used, bytes));
         let limit = Limit {
             at: clock.now(),
             usage,
