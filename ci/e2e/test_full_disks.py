@@ -5,6 +5,7 @@ import os
 import re
 import shlex
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
@@ -141,6 +142,74 @@ def test_a_local_volume_is_stopped_and_its_owner_can_delete(cluster):
 
     expect("", f"{owner(cluster, 'hog')} run hog-app -- sh -c 'rm /data/*'")
     inside(cluster, "hog-app", "touch /data/again", seconds=90)
+
+
+def free_mib(machine):
+    disk = os.statvfs(machine.data)
+    return disk.f_bavail * disk.f_frsize // MIB
+
+
+def local_hog(cluster, script="sleep 1d"):
+    app = {"volumes": ["data:/data"], "command": ["sh", "-c", script.replace("$", "$$")],
+           "deploy": {"placement": {"constraints": ["node.hostname == m2"]}}}
+    Path("hog.yaml").write_text(stack("hog", app, volumes={"data": {}}))
+    cluster.cli("apply -f hog.yaml --detach")
+
+
+@pytest.mark.parametrize("script", [
+    pytest.param("cd /data; while mkdir d$((n += 1)); do (cd d$n; seq 5000 | xargs touch); done", id="inodes"),
+    pytest.param("while dd if=/dev/zero of=/data/$RANDOM bs=1M count=16 conv=fsync; do sleep 0.2; done", id="bytes"),
+])
+def test_a_stopped_local_volume_gets_no_more_from_a_reboot(cluster, script):
+    machine = cluster["m2"]
+    leave_free([machine], 1200)
+    local_hog(cluster, f"{script}; sleep 1d")
+    until("the volume is stopped", lambda: "volume hog-data is full" in health(cluster), 120, 1)
+    before = free_mib(machine), os.statvfs(machine.data).f_favail
+
+    machine.power_off()
+    machine.boot()
+    until("it stays stopped", lambda: "volume hog-data is full" in health(cluster), 60, 1)
+    time.sleep(15)
+    assert free_mib(machine) > max(before[0] - 32, 600)
+    assert os.statvfs(machine.data).f_favail > max(before[1] - 2000, 20_000)
+    expect("", f"{owner(cluster, 'hog')} run hog-app -- sh -c 'rm -r /data/*'")
+
+
+def test_preallocated_and_deleted_files_do_not_keep_the_reserves(cluster):
+    machine = cluster["m2"]
+    leave_free([machine], 1000)
+    local_hog(cluster)
+    inside(cluster, "hog-app", "echo kept > /data/big", seconds=60)
+
+    cluster["m1"].try_cli("service exec hog-app -- fallocate -l 10G /data/big")
+    until("the blocks are released", lambda: free_mib(machine) > 900)
+    inside(cluster, "hog-app", "head -c 4 /data/big", "kept", 60)
+
+    write = "exec 3>/data/log; rm /data/log; while dd if=/dev/zero bs=1M count=16 >&3; do sleep 0.5; done"
+    _, output = cluster["m1"].try_cli(f"service exec hog-app -- sh -c {shlex.quote(write)}")
+    assert "No space left" not in output
+    until("the file is gone", lambda: free_mib(machine) > 900)
+
+
+def test_the_volumes_of_a_stack_cannot_preallocate_the_same_space(cluster):
+    cluster.apply(stack("hog", {"volumes": [f"{name}:/{name}" for name in "abc"]},
+                        volumes={name: {"x-replicated": True} for name in "abc"}))
+    leave_free(cluster, 1300)
+    until("the limit follows", lambda: int(inside(cluster, "hog-app", "df -m /a").split()[-3]) < 300, 20, 1)
+    time.sleep(6)
+    inside(cluster, "hog-app", "for n in a b c; do fallocate -l 220M /$n/big; done; for n in a b c; do"
+                               " ! dd if=/dev/urandom of=/$n/big bs=1M count=220 conv=notrunc,fsync; done", "No space left")
+    check_the_neighbour(cluster, "hog")
+    inside(cluster, "hog-app", "rm /?/big && sync /a /b /c")
+
+
+def test_one_full_disk_stops_no_partition(cluster):
+    cluster.cli("topic create _stack.blog.kafka.posts --partitions 3")
+    leave_free([cluster["m2"]], 600)
+    until("m2 refuses records", lambda: "this broker rejects writes" in cluster["m2"].log())
+    for partition in range(3):
+        inside(cluster, "blog-app", f"echo post | kcat -b kafka -P -t posts -p {partition} -X message.timeout.ms=20000")
 
 
 def test_images_fill_the_disks(cluster):

@@ -17,7 +17,12 @@ pub fn replace(path: &Path, temporary: &Path, content: &[u8]) -> io::Result<()> 
     if written.is_err() {
         drop(fs::remove_file(temporary)); // The first error is the one to return.
     }
-    written?;
+    // A machine rewrites its settings when it starts, which must also work on a full disk.
+    let is_unchanged = || fs::read(path).is_ok_and(|old| old == content);
+    match written {
+        Err(error) if error.kind() == io::ErrorKind::StorageFull && is_unchanged() => {}
+        written => written?,
+    }
     match path.parent() {
         Some(dir) if !dir.as_os_str().is_empty() => sync_dir(dir),
         _ => sync_dir(Path::new(".")),

@@ -207,6 +207,15 @@ pub enum Document {
     Choice(Descriptor),
 }
 
+/// A phrase that follows the name of a document. It quotes nothing of it, unlike the error.
+pub fn describe_invalid(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    if error.is_data() && !text.starts_with("missing field") {
+        return "is invalid: a value has the wrong type".to_owned();
+    }
+    format!("is invalid: {text}")
+}
+
 impl Document {
     /// Parses a manifest, or chooses the manifest for `platform` and `name` from an index.
     pub fn parse(
@@ -219,7 +228,7 @@ impl Document {
             |why: &dyn fmt::Display| permanent_error(format!("the manifest of {image} {why}"));
         let value: serde_json::Value = serde_json::from_slice(bytes)
             .map_err(|error| wrong(&format_args!("is not JSON: {error}")))?;
-        let odd = |error: serde_json::Error| wrong(&format_args!("is invalid: {error}"));
+        let odd = |error: serde_json::Error| wrong(&describe_invalid(&error));
         if value.get("manifests").is_some() {
             let index: Index = serde_json::from_value(value).map_err(odd)?;
             return choose(index, image, platform, name).map(Document::Choice);

@@ -11,8 +11,8 @@ use super::Reserves;
 use std::collections::BTreeMap;
 
 /// A portion is at most this fraction of the divided space. Volumes, records, keys and container
-/// files each have a ledger, and a stack that exhausts all of them must still leave some.
-const PORTIONS_MIN: u64 = 4;
+/// files each have a ledger, and a stack that exhausts all of them must still leave half.
+const PORTIONS_MIN: u64 = 8;
 
 /// Something that takes space on the disk.
 #[derive(Clone, Debug, Default)]
@@ -41,7 +41,7 @@ struct Account {
 }
 
 /// `K` identifies a [`Holding`]. The ledger is only in memory: after a restart, what is left is
-/// divided anew.
+/// divided anew, except among the stacks in [`Ledger::with_debts`].
 pub struct Ledger<K> {
     /// None before the first update.
     holdings: Option<BTreeMap<K, Holding>>,
@@ -70,6 +70,29 @@ impl<K> Default for Ledger<K> {
 }
 
 impl<K: Ord> Ledger<K> {
+    /// Continues with the [`Ledger::debts`] of an earlier process.
+    pub fn with_debts(debts: &BTreeMap<String, u64>) -> Self {
+        let accounts = debts.iter().map(|(stack, bytes)| {
+            let account = Account {
+                portion: -signed(*bytes),
+                ..Account::default()
+            };
+            (stack.clone(), account)
+        });
+        Ledger {
+            accounts: accounts.collect(),
+            common: 0,
+            ..Ledger::default()
+        }
+    }
+
+    /// By how much stacks have exceeded their portions, bytes.
+    pub fn debts(&self) -> BTreeMap<String, u64> {
+        let debtors = self.accounts.iter().filter(|(_, it)| it.portion < 0);
+        let debts = debtors.map(|(stack, it)| (stack.clone(), it.portion.unsigned_abs()));
+        debts.collect()
+    }
+
     /// Records a measurement of the disk and of everything on it that this ledger covers.
     pub fn update(
         &mut self,
@@ -140,6 +163,12 @@ impl<K: Ord> Ledger<K> {
         })
     }
 
+    /// Whether `stack` has written more than it was allowed to.
+    pub fn is_in_debt(&self, stack: &str) -> bool {
+        let account = self.accounts.get(stack);
+        self.is_tight() && account.is_some_and(|account| account.portion < 0)
+    }
+
     /// What `stack` holds, including what it has not written yet, bytes.
     pub fn held(&self, stack: &str) -> u64 {
         let account = self.accounts.get(stack);
@@ -156,6 +185,7 @@ impl<K: Ord> Ledger<K> {
         let mut accounts = BTreeMap::<String, Account>::new();
         for holding in holdings.values() {
             let account = accounts.entry(holding.stack.clone()).or_default();
+            account.portion = self.accounts.get(&holding.stack).map_or(0, |it| it.portion);
             account.bytes += holding.bytes;
             account.unwritten_bytes += holding.unwritten_bytes;
         }
@@ -180,8 +210,7 @@ impl<K: Ord> Ledger<K> {
         for (stack, account) in &mut accounts {
             let grown = growth.get(stack.as_str()).copied().unwrap_or(0);
             let from_common = grown.clamp(0, signed(self.common));
-            let portion = self.accounts.get(stack).map_or(0, |old| old.portion);
-            account.portion = portion - (grown - from_common);
+            account.portion -= grown - from_common;
         }
         accounts
     }
@@ -254,9 +283,9 @@ mod tests {
             disk.fill("hog logs", step);
             disk.fill("hog more", step);
 
-            assert_eq!(disk.ledger.available("shop"), 2_500);
-            assert_eq!(disk.ledger.available("newcomer"), 2_500);
-            assert_eq!(disk.ledger.spare(), 7_500);
+            assert_eq!(disk.ledger.available("shop"), 1_250);
+            assert_eq!(disk.ledger.available("newcomer"), 1_250);
+            assert_eq!(disk.ledger.spare(), 8_750);
             assert!(!disk.ledger.is_overdrawn("hog"));
         }
     }
@@ -284,7 +313,7 @@ mod tests {
         disk.holding("hog b").unwritten_bytes = available;
         disk.measure();
         assert_eq!(disk.ledger.available("hog"), 0);
-        assert_eq!(disk.ledger.available("shop"), 2_500);
+        assert_eq!(disk.ledger.available("shop"), 1_250);
 
         while !disk.ledger.is_overdrawn("hog") {
             for name in ["hog a", "hog b"] {
@@ -293,7 +322,20 @@ mod tests {
             }
             disk.measure();
         }
-        assert_eq!(disk.ledger.available("shop"), 2_500);
+        assert_eq!(disk.ledger.available("shop"), 1_250);
+    }
+
+    #[test]
+    fn a_debt_survives_a_restart() {
+        let mut disk = with_database(10);
+        disk.fill("hog logs", 700);
+        disk.holding("hog logs").bytes += 100;
+        disk.measure();
+
+        disk.ledger = Ledger::with_debts(&disk.ledger.debts());
+        disk.measure();
+        assert!(disk.ledger.is_in_debt("hog"));
+        assert_eq!(disk.ledger.available("shop"), 1_250);
     }
 
     #[test]
@@ -307,7 +349,7 @@ mod tests {
         disk.holding("shop files").is_exempt = false;
         disk.holding("shop files").bytes = 4_000;
         disk.measure();
-        assert_eq!(disk.ledger.available("shop"), 2_500);
+        assert_eq!(disk.ledger.available("shop"), 1_250);
     }
 
     proptest::proptest! {

@@ -170,8 +170,8 @@ impl Collector {
         }
     }
 
-    /// Charges `stack` for `bytes` that it is about to add to `entry`. Of the last part of the disk,
-    /// the images of a stack may take only as much as stays free.
+    /// Charges `stack` for `bytes` that it is about to add to `entry`. Of the last part of the
+    /// disk, the images of a stack may take only as much as stays free.
     pub(super) fn charge(&self, stack: &str, entry: &Path, bytes: u64) -> io::Result<()> {
         let mut may_free_more = true;
         loop {

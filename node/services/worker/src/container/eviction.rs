@@ -2,7 +2,7 @@
 //! is the last resort on a nearly full disk: `disk_usage` usually stops a stack earlier.
 //!
 //! A task's logs and its whole bundle count, whether its container runs or not, and so do deleted
-//! files that it keeps open. Volumes do not: their files are never deleted to make room.
+//! files that it keeps open, also in local volumes. Other files of volumes are never deleted.
 #![expect(
     clippy::disallowed_methods,
     reason = "files below the worker's directory; runs on an I/O thread"
@@ -199,6 +199,11 @@ fn deleted_files(bundle: &Path) -> Option<Usage> {
     // An overlay has a device number of its own, but reports the size of the disk below it.
     let disk_size = |path: &Path| rustix::fs::statvfs(path).ok().map(|disk| disk.f_blocks);
     let (disk, mut seen, mut usage) = (disk_size(bundle), BTreeSet::new(), Usage::default());
+    let own_mounts = mounts_of("/proc/self".as_ref());
+    let own_mount = own_mounts
+        .into_iter()
+        .find(|it| Some(it.id) == mount_id(bundle));
+    let device = own_mount.map(|mount| mount.device);
     for process in list("/proc".into()) {
         // The main thread may have exited, and each other one can have its own descriptor table.
         let threads =
@@ -206,7 +211,7 @@ fn deleted_files(bundle: &Path) -> Option<Usage> {
         let Some(id) = threads.first().and_then(|thread| thread.file_name()) else {
             continue;
         };
-        let volumes = volume_mounts(&threads[0]);
+        let volumes = foreign_mounts(&threads[0], device.as_deref());
         let open = threads.iter().flat_map(|thread| list(thread.join("fd")));
         for link in open.chain(list(Path::new("/proc").join(id).join("map_files"))) {
             // Comes first, because `stat` waits for the server of a volume.
@@ -231,15 +236,31 @@ fn deleted_files(bundle: &Path) -> Option<Usage> {
     Some(usage)
 }
 
-/// The ids of a container's mounts other than its root.
-fn volume_mounts(thread: &Path) -> BTreeSet<u64> {
-    let mounts = fs::read_to_string(thread.join("mountinfo")).unwrap_or_default();
-    let others = mounts
-        .lines()
-        .filter(|line| line.split(' ').nth(4) != Some("/"));
-    others
-        .filter_map(|line| line.split(' ').next()?.parse().ok())
-        .collect()
+struct Mount {
+    id: u64,
+    /// `major:minor`
+    device: String,
+    is_root: bool,
+}
+
+fn mounts_of(thread: &Path) -> Vec<Mount> {
+    let text = fs::read_to_string(thread.join("mountinfo")).unwrap_or_default();
+    let mounts = text.lines().filter_map(|line| {
+        let fields = Vec::from_iter(line.split(' ').take(5));
+        Some(Mount {
+            id: fields.first()?.parse().ok()?,
+            device: (*fields.get(2)?).to_owned(),
+            is_root: *fields.get(4)? == "/",
+        })
+    });
+    mounts.collect()
+}
+
+/// The ids of a container's mounts other than its root and those of the worker's `device`.
+fn foreign_mounts(thread: &Path, device: Option<&str>) -> BTreeSet<u64> {
+    let mounts = mounts_of(thread).into_iter();
+    let others = mounts.filter(|mount| !mount.is_root && Some(mount.device.as_str()) != device);
+    others.map(|mount| mount.id).collect()
 }
 
 fn mount_id(path: &Path) -> Option<u64> {

@@ -76,6 +76,7 @@ impl ContainerExecutor {
         Ok(Launch {
             command,
             mark,
+            stack: assignment.spec.stack.clone(),
             file: Some((file, process.to_string())),
             streams,
         })

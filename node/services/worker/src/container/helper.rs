@@ -74,6 +74,7 @@ impl ContainerExecutor {
         let launch = Launch {
             command,
             mark,
+            stack: assignment.spec.stack.clone(),
             file: None,
             streams: Streams::new(has_input, false)?,
         };

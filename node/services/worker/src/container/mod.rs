@@ -46,6 +46,7 @@ mod bundle;
 mod collector;
 mod copy;
 mod disk_pressure;
+mod disk_rescue;
 mod disk_usage;
 mod download;
 mod eviction;
@@ -456,13 +457,7 @@ impl Executor for ContainerExecutor {
         secrets: Vec<SecretFile>,
     ) -> BoxFuture<'static, Result<ProcessHandle, ExecutorError>> {
         let this = self.for_task(&assignment);
-        match assignment.spec.image.clone() {
-            None => self.process.start(assignment, attempt, secrets),
-            Some(image) => Box::pin(async move {
-                this.start_container(assignment, attempt, secrets, &image)
-                    .await
-            }),
-        }
+        Box::pin(this.start_task(assignment, attempt, secrets))
     }
 
     fn prepare_with_credentials(

@@ -4,7 +4,6 @@
 use super::files::{disk_error, make_dir, make_private, sync_tree};
 use super::image::{Config, Descriptor, Digest, Document, Source, pinned};
 use super::layers::{self, Budget, Tap};
-use super::locks::wait_for_turn;
 use super::mounts::check_no_link;
 use super::overlay::LOWERS_MAX;
 use super::stack::Stack;
@@ -133,10 +132,11 @@ pub(super) async fn store_image(
         let why = format!("{image} is a nested index, which is not supported");
         return Err(permanent_error(why));
     };
-    let _turn = wait_for_turn(&store.locks.pulls).await;
+    let _turn = store.locks.pulls.wait(&store.stack).await;
     let config_bytes = store.document(image, source, &manifest.config).await?;
     let config: Config = serde_json::from_slice(&config_bytes).map_err(|error| {
-        permanent_error(format!("the configuration of {image} is invalid: {error}"))
+        let problem = super::image::describe_invalid(&error);
+        permanent_error(format!("the configuration of {image} {problem}"))
     })?;
     let diff_ids = config.rootfs.and_then(|rootfs| rootfs.diff_ids);
     let chain = chain(&manifest.layers, &diff_ids.unwrap_or_default())?;
@@ -173,9 +173,15 @@ pub(super) async fn store_image(
             .insert(0, entry_name(&link.id, store.secret.as_deref()));
         lowers.insert(0, dirs[index].join(ROOTFS));
     }
+
+    let dir = store.entry(MANIFESTS, &digest);
+    let own = store.locks.lock_path(&dir).await;
+    if store.cached(&digest).await?.is_some() {
+        return Ok(()); // Another stack has pulled it meanwhile.
+    }
     let store = store.clone();
     on_io_thread(&io_thread, move || {
-        let dir = store.entry(MANIFESTS, &digest);
+        let _own = own;
         // A record that is corrupt, or whose layers were missing.
         remove_dir(&dir);
         commit(&store, &dir, |tmp| {
@@ -239,16 +245,15 @@ impl NewLayer {
         descriptor: &Descriptor,
         io_thread: &IoThread,
     ) -> Result<LayerRecord, ExecutorError> {
-        let own = self.store.locks.lock_path(&self.dir).await;
-        let (collector, dir) = (self.store.collector.clone(), self.dir.clone());
-        let look = move || {
-            let exists = collector.paused(|| dir.join(ROOTFS).try_exists());
-            let exists = exists.map_err(|error| disk_error("read", &dir, &error))?;
-            Ok(exists.then(|| LayerRecord::of(&dir)))
-        };
-        if let Some(record) = on_io_thread(io_thread, look).await? {
+        let locks = &self.store.locks;
+        let _download = locks.lock_download(&self.store.stack, &self.dir).await;
+        // The job of a cancelled pull may still be unpacking it.
+        let own = locks.lock_path(&self.dir).await;
+        if let Some(record) = self.stored(io_thread).await? {
             return Ok(record);
         }
+        drop(own);
+
         let mut descriptor = descriptor.clone();
         if let (Some(holder), Some(diff_id)) = (&self.store.holder, &self.diff_id) {
             let size = holder.size(&diff_id.to_string()).await;
@@ -265,6 +270,13 @@ impl NewLayer {
                     .await?
             }
         };
+
+        let own = locks.lock_path(&self.dir).await;
+        if let Some(record) = self.stored(io_thread).await? {
+            // Another stack has pulled it meanwhile.
+            on_io_thread(io_thread, move || blob.consume(|_| Ok(()))).await?;
+            return Ok(record);
+        }
         on_io_thread(io_thread, move || {
             // The job goes on if the pull is cancelled, and the next pull waits for it.
             let _own = own;
@@ -281,6 +293,17 @@ impl NewLayer {
             Ok(LayerRecord::of(&self.dir))
         })
         .await
+    }
+
+    async fn stored(&self, io_thread: &IoThread) -> Result<Option<LayerRecord>, ExecutorError> {
+        let collector = self.store.collector.clone();
+        let dir = self.dir.clone();
+        let look = move || {
+            let exists = collector.paused(|| dir.join(ROOTFS).try_exists());
+            let exists = exists.map_err(|error| disk_error("read", &dir, &error))?;
+            Ok(exists.then(|| LayerRecord::of(&dir)))
+        };
+        on_io_thread(io_thread, look).await
     }
 
     fn unpack(&self, archive: &Path, tmp: &Path) -> io::Result<(Digest, LayerRecord)> {

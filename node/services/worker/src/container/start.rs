@@ -138,8 +138,25 @@ impl ContainerExecutor {
         }
     }
 
+    /// Starts an attempt, in a container if the task has an image.
+    pub(super) async fn start_task(
+        self,
+        assignment: Arc<Assignment>,
+        attempt: u32,
+        secrets: Vec<SecretFile>,
+    ) -> Result<ProcessHandle, ExecutorError> {
+        let _volumes = self.lock_volumes(&assignment).await;
+        match assignment.spec.image.clone() {
+            None => self.process.start(assignment, attempt, secrets).await,
+            Some(image) => {
+                self.start_container(assignment, attempt, secrets, &image)
+                    .await
+            }
+        }
+    }
+
     /// Starts an attempt and waits until its container runs, or has failed to start.
-    pub(super) async fn start_container(
+    async fn start_container(
         &self,
         assignment: Arc<Assignment>,
         attempt: u32,

@@ -16,8 +16,8 @@
 //! the last known manifest is used.
 //!
 //! A task waits only for the pull of its own image: several pulls run in parallel, each on its own
-//! I/O thread, and unpacked images are copied meanwhile. Two tasks that need the same layer
-//! share one pull.
+//! I/O thread, and unpacked images are copied meanwhile. Two tasks of a stack that need the same
+//! layer share one pull.
 //!
 //! Only the worker's user can access these directories, because images contain setuid programs.
 #![expect(
@@ -31,7 +31,7 @@ use super::download::Download;
 use super::files::{absent, check, disk_error, make_private, read, sync_tree, write_atomic};
 use super::image::{self, Descriptor, Digest, Document, ImageConfig, Source};
 use super::layers::{self, Budget};
-use super::locks::{ImageLocks, wait_for_turn};
+use super::locks::ImageLocks;
 use super::mounts::check_no_link;
 use super::overlay;
 use super::stack::Stack;
@@ -299,7 +299,7 @@ impl Store {
         let (is_root, image, pins) = (self.is_root, image.to_owned(), self.pins.clone());
         let budget = Budget::new(self.bytes_max);
         // A volume without a quorum must not hold up the other tasks.
-        let turn = (!options.has_replicated_volumes).then(|| wait_for_turn(&self.locks.copies));
+        let turn = (!options.has_replicated_volumes).then(|| self.locks.copies.wait(&self.stack));
         let _turn = futures::future::OptionFuture::from(turn).await;
         let io_thread = self.io_threads.open("image-copy");
         on_io_thread(&io_thread, move || {
@@ -322,7 +322,8 @@ impl Store {
     ) -> Result<(Vec<PathBuf>, CachedImage), ExecutorError> {
         let file = self.entry(REFS, &Digest::of(image.as_bytes()));
         let digest = Digest::of(&bytes);
-        let _own = self.locks.lock_path(&self.entry(MANIFESTS, &digest)).await;
+        let dir = self.entry(MANIFESTS, &digest);
+        let _own = self.locks.lock_download(&self.stack, &dir).await;
         let mut found = self.cached(&digest).await?;
         if found.is_none() {
             super::pull::store_image(self, image, source, bytes.clone()).await?;
@@ -331,7 +332,7 @@ impl Store {
         let found =
             found.ok_or_else(|| temporary_error(format!("cannot read the stored {image}")))?;
         // Only now: until the new image of a tag is complete, the old one is the fallback.
-        let (tmp, dir) = (self.tmp(&file), self.entry(MANIFESTS, &digest));
+        let tmp = self.tmp(&file);
         let remember = move || {
             if let Some(index) = index {
                 // Only other workers need it, and they verify it.
@@ -347,7 +348,7 @@ impl Store {
     }
 
     /// The image with this manifest, if it is complete; marks it as used.
-    async fn cached(
+    pub(super) async fn cached(
         &self,
         digest: &Digest,
     ) -> Result<Option<(Vec<PathBuf>, CachedImage)>, ExecutorError> {

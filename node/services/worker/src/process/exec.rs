@@ -56,6 +56,8 @@ pub(crate) struct Execs {
 struct Session {
     /// Marker of its processes. None for a one-off run, which the session must not kill.
     mark: Option<String>,
+    /// The stack whose share it uses.
+    stack: Option<String>,
     last_request: Instant,
     streams: Streams,
     exit_code: Option<i32>,
@@ -77,6 +79,7 @@ pub(crate) struct Launch {
     pub(crate) command: Command,
     /// Marker of its processes.
     pub(crate) mark: String,
+    pub(crate) stack: Option<String>,
     /// A file that the command needs, in [`ProcessExecutor::exec_dir`].
     pub(crate) file: Option<(PathBuf, String)>,
     pub(crate) streams: Streams,
@@ -131,7 +134,7 @@ impl Execs {
     }
 
     /// Refuses another program in `task` if there are too many.
-    fn make_room(&self, task: TaskId) -> Result<(), Error> {
+    fn make_room(&self, task: TaskId, stack: Option<&str>) -> Result<(), Error> {
         let mut all = lock(&self.all);
         if all.len() >= KEPT_MAX {
             let delivered = all.iter().filter(|(_, session)| session.is_delivered);
@@ -143,8 +146,11 @@ impl Execs {
 
         let open = || all.iter().filter(|(_, session)| !session.is_delivered);
         let running = open().filter(|(_, session)| session.exit_code.is_none());
+        let of_stack = open().filter(|(_, session)| session.stack.as_deref() == stack);
         let owner = if open().filter(|(key, _)| key.0 == task).count() >= RUNNING_PER_TASK_MAX {
             format!("task {task}")
+        } else if let Some(stack) = stack.filter(|_| of_stack.count() >= RUNNING_MAX / 2) {
+            format!("stack {stack}")
         } else if running.count() >= RUNNING_MAX || all.len() >= KEPT_MAX {
             "this worker".to_owned()
         } else {
@@ -157,9 +163,17 @@ impl Execs {
         Err(error.hint("retry when some have ended"))
     }
 
-    fn add(&self, key: Key, mark: Option<String>, streams: Streams, now: Instant) {
+    fn add(
+        &self,
+        key: Key,
+        mark: Option<String>,
+        stack: Option<String>,
+        streams: Streams,
+        now: Instant,
+    ) {
         let session = Session {
             mark,
+            stack,
             last_request: now,
             streams,
             exit_code: None,
@@ -239,13 +253,14 @@ impl ProcessExecutor {
         let Launch {
             mut command,
             mark,
+            stack,
             file,
             streams,
         } = launch;
-        self.execs.make_room(key.0)?;
+        self.execs.make_room(key.0, stack.as_deref())?;
         streams.connect(&mut command);
         self.execs
-            .add(key, Some(mark.clone()), streams, self.clock.now());
+            .add(key, Some(mark.clone()), stack, streams, self.clock.now());
 
         // The request may be dropped at any time, but the cleanup must happen.
         let this = self.clone();
@@ -278,7 +293,7 @@ impl ProcessExecutor {
     pub(crate) fn attach_run(&self, task: TaskId, streams: Streams, command: &mut Command) {
         let key = (task, RUN_SESSION);
         streams.connect(command);
-        self.execs.add(key, None, streams, self.clock.now());
+        self.execs.add(key, None, None, streams, self.clock.now());
 
         let this = self.clone();
         self.execs

@@ -682,13 +682,13 @@ impl Executor for ProcessExecutor {
             }
             let command = this.command(&assignment, attempt);
             let mut command = command.map_err(|error| Error::new(Code::Conflict, error.message))?;
-            let mark = format!("{}exec.{task}.{id}", this.mark_prefix());
             command.argv = this.argv(&assignment, &request.command);
-            command.mark = mark.clone();
+            command.mark = format!("{}exec.{task}.{id}", this.mark_prefix());
             command.kill_with = this.check_kill_with(&assignment);
             let launch = Launch {
+                mark: command.mark.clone(),
                 command,
-                mark,
+                stack: assignment.spec.stack.clone(),
                 file: None,
                 streams: Streams::new(request.stdin, false)?,
             };
