@@ -93,7 +93,7 @@ impl GeneratedStacks {
         for host in cluster.worker_names() {
             volume_data::check_deleted(&host, &state)?;
             let machine = cluster.machine(&host).ok_or("a worker has no machine")?;
-            state_file::check_settled(&host, &state)?;
+            state_file::check_settled(&host, &state, &cluster.recorder)?;
             let mut kept = machine.tasks_with_data().into_iter();
             if let Some(task) = kept.find(|task| state.fleet.view.tasks.get(task).is_none()) {
                 return Err(failure!("task_left_behind: {host} keeps task {task}"));
@@ -124,7 +124,7 @@ fn follow_states(
             .and(base::sync::lock(&stops).check(old, new, &log.images))
             .and(reports::check_references(&old.fleet, &new.fleet))
             .and(base::sync::lock(&releases).check(old, new, &log, &recorder))
-            .and(state_file::check_reports(old, new))
+            .and(state_file::check_reports(old, new, &recorder))
             .and(state_file::check_assignments(old, new))
             .unwrap_or_else(|failure| recorder.fail(failure));
 

@@ -1,12 +1,16 @@
 //! "Durable before acknowledged" for workers: what one starts or reports must be in the state file
-//! that a power loss would leave (docs/internals/formats/worker-v1.md).
+//! that a power loss would leave (docs/internals/formats/worker-v1.md). Only a worker whose disk
+//! has failed may report more, and managers must not acknowledge that.
 
+use crate::trace::Recorder;
 use base::types::TaskId;
 use scenarios::{Failure, failure};
 use serde::Deserialize;
 use service::{Desired, State};
 use state::ClusterState;
 use std::collections::BTreeMap;
+use std::time::Duration;
+use workloads::injected::FaultKind;
 
 const HEADER_BYTES: usize = 24;
 
@@ -47,6 +51,11 @@ fn read(host: &str) -> StateFile {
     file.unwrap_or_default()
 }
 
+fn had_disk_fault(host: &str, recorder: &Recorder) -> bool {
+    let ever = (Duration::ZERO, recorder.now());
+    recorder.injected(|faults| faults.had(host, &FaultKind::Impaired, ever))
+}
+
 /// A process is about to exist. The next worker must know it, and be able to open its secrets.
 pub(super) fn check_start(host: &str, task: TaskId, attempt: u32) -> Result<(), Failure> {
     let saved = read(host).tasks.remove(&task);
@@ -71,7 +80,11 @@ pub(super) fn check_start(host: &str, task: TaskId, attempt: u32) -> Result<(), 
 }
 
 /// Checks the reports that the managers have applied between two states.
-pub(crate) fn check_reports(old: &ClusterState, new: &ClusterState) -> Result<(), Failure> {
+pub(crate) fn check_reports(
+    old: &ClusterState,
+    new: &ClusterState,
+    recorder: &Recorder,
+) -> Result<(), Failure> {
     let (view, mut files) = (&new.fleet.view, BTreeMap::new());
     for (id, details) in &new.fleet.worker_details {
         let (before, number) = (old.fleet.worker_details.get(id), details.acknowledged);
@@ -125,7 +138,8 @@ pub(crate) fn check_reports(old: &ClusterState, new: &ClusterState) -> Result<()
             .or_insert_with(|| read(&host))
             .tasks
             .get(&task.id);
-        if saved.is_none_or(|saved| saved.state.rank() < task.state.rank()) {
+        let is_unsaved = saved.is_none_or(|saved| saved.state.rank() < task.state.rank());
+        if is_unsaved && !had_disk_fault(&host, recorder) {
             let (id, state) = (task.id, task.state);
             return Err(failure!(
                 WorkerDurability,
@@ -158,8 +172,9 @@ pub(crate) fn check_assignments(old: &ClusterState, new: &ClusterState) -> Resul
                 .tasks
                 .get(&id)
                 .map_or(Desired::Remove, |task| task.assignment.desired);
-            // A task that has ended is assigned as one that must stop.
-            let is_over = task.is_some_and(|task| task.state.is_end()) && saved > wanted;
+            // A task that is stopping or has ended is assigned as one that must stop.
+            let is_ending = task.is_some_and(|task| task.state.rank() >= State::Stopping.rank());
+            let is_over = is_ending && saved > wanted;
             if file.assignments_version == version && saved != wanted && !is_over {
                 return Err(failure!(
                     "assignment_ignored: task {id} must {wanted:?}, but {host} has {saved:?}"
@@ -171,7 +186,11 @@ pub(crate) fn check_assignments(old: &ClusterState, new: &ClusterState) -> Resul
 }
 
 /// Whether the managers know all that `host` has on its disk: no report or removal was lost.
-pub(crate) fn check_settled(host: &str, state: &ClusterState) -> Result<(), Failure> {
+pub(crate) fn check_settled(
+    host: &str,
+    state: &ClusterState,
+    recorder: &Recorder,
+) -> Result<(), Failure> {
     for (id, saved) in read(host).tasks {
         let known = state
             .fleet
@@ -180,7 +199,11 @@ pub(crate) fn check_settled(host: &str, state: &ClusterState) -> Result<(), Fail
             .get(&id)
             .zip(state.fleet.task_details.get(&id));
         let known = known.map(|(task, details)| (task.state, details.attempts));
-        if known != Some((saved.state, saved.attempts)) {
+        // After a crash, a task whose end was not saved ends again, and perhaps in another way.
+        let has_ended_twice = known.is_some_and(|(state, _)| state.is_end())
+            && saved.state.is_end()
+            && had_disk_fault(host, recorder);
+        if known != Some((saved.state, saved.attempts)) && !has_ended_twice {
             return Err(failure!(
                 Converged,
                 "task_differs: {id} is {saved:?} on {host}, and {known:?} for the managers"
