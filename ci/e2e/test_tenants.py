@@ -88,6 +88,6 @@ def test_a_stack_gets_half_of_a_limit(machine):
     key.run("secret create shop-more --stack shop --from-stdin", "its share")
     assert "stack shop has 500 secrets" in machine.try_cli("cluster health")[1]
     usage = json.loads(key.run("stack inspect shop --output json"))["usage"]
-    assert {"resource": "secrets", "used": 500, "share": 500, "limit": 1000} in usage
+    assert {"resource": "secrets", "used": 500, "share": 500, "quota": None, "limit": 1000} in usage
 
     admin.run("secret create blog-password --stack blog --from-stdin")

@@ -43,6 +43,8 @@ const MEASURE_PAUSE_FACTOR: u32 = 100;
 const GROWTH_DIVISOR: u64 = 8;
 /// What an inode counts for at least. ext4 has one for each 16 KiB.
 const INODE_BYTES_MIN: u64 = 16 << 10;
+/// A stack that has deleted all that it wrote still has its logs, and may have had no portion.
+const DEBT_BYTES_MAX: u64 = 16 << 20;
 const DEBTS_FILE: &str = "disk-debts.json";
 /// Health and the web UI list only the largest users.
 const USERS_MAX: usize = 50;
@@ -153,6 +155,11 @@ struct Watch {
 }
 
 impl Watch {
+    fn is_in_debt(&self, stack: &str) -> bool {
+        let debt = self.ledger.debts().get(stack).copied().unwrap_or(0);
+        self.ledger.is_in_debt(stack) && debt > DEBT_BYTES_MAX
+    }
+
     fn is_outdated(&self, disk: &Disk) -> bool {
         let divided = disk.reserves.divided_bytes(disk.size);
         let was_tight = self.ledger.is_tight();
@@ -194,7 +201,7 @@ impl Watch {
         let mut largest = BTreeMap::<&str, (u64, &Item)>::new();
         for (item, holding) in &self.last.holdings {
             let grown = self.growth.get(item).copied().unwrap_or(0);
-            if grown >= growth_min && self.ledger.is_in_debt(&holding.stack) {
+            if grown >= growth_min && self.is_in_debt(&holding.stack) {
                 let known = largest.entry(&holding.stack).or_insert((grown, item));
                 *known = (*known).max((grown, item));
             }
@@ -451,7 +458,7 @@ impl ContainerExecutor {
         let published = &mut *lock(&self.disk_usage);
         published.blocked.retain(|dir, stack| {
             let exists = watch.last.holdings.contains_key(&Item::Volume(dir.clone()));
-            exists && (watch.ledger.is_in_debt(stack) || inodes.ledger.is_in_debt(stack))
+            exists && (watch.is_in_debt(stack) || inodes.is_in_debt(stack))
         });
         (published.unreleased).retain(|dir| published.blocked.contains_key(dir));
 
