@@ -219,7 +219,7 @@ def test_images_fill_the_disks(cluster):
         services[f"m{number}"] = {"image": f"model:{number}", "deploy": {"mode": "global"}}
         Path("hog.yaml").write_text(json.dumps({"name": "hog", "services": services}))
         cluster.cli("apply -f hog.yaml --detach")
-        tasks = lambda: cluster["m1"].try_cli(f"--json service ps hog-m{number}")[1]
+        tasks = lambda: cluster["m1"].try_cli(f"service ps hog-m{number} --output json")[1]
         until("the pulls end", lambda: tasks().count('"running"') >= 3 or "their share" in tasks(), 90, 1)
         return "their share" not in tasks()
 
