@@ -158,7 +158,8 @@ settings! {
         /// key history is compacted earlier if overwritten and deleted values exceed this size,
         /// bytes; 512 MiB if unset
         history_bytes: Option<u64> = None;
-        /// block cache size of the key-value store, bytes; 32 MiB if unset
+        /// block cache size of the key-value store, bytes; if unset, an eighth of
+        /// limits.memory_bytes, up to 32 MiB
         cache_bytes: Option<u64> = None;
         /// remote storage for topics, the same on all managers: s3://BUCKET/PREFIX or a shared
         /// directory

@@ -413,8 +413,22 @@ async fn close_waiting(listener: &mut Box<dyn Listener>, handle: &Handle) {
     _ = handle.clock().timeout(RETRY_PAUSE, closing).await;
 }
 
+/// Shrinks the buffers that are outside the clients' budget of `memory_bytes`, so that together
+/// they stay below it. The defaults fit a budget of 256 MiB.
+fn fit_to_memory(knobs: &mut Knobs, memory_bytes: usize) {
+    const BUFFER_BYTES_MIN: usize = 4 << 20;
+    let eighth = (memory_bytes / 8).max(BUFFER_BYTES_MIN);
+
+    knobs.store_cache_bytes = knobs.store_cache_bytes.min(eighth as u64);
+    knobs.store_memtable_bytes = knobs.store_memtable_bytes.min(eighth);
+    knobs.uncommitted_bytes_max = knobs.uncommitted_bytes_max.min(2 * eighth as u64);
+}
+
 /// Overrides knobs that the configuration sets.
 fn apply_config(mut knobs: Knobs, config: &Config) -> Knobs {
+    let memory_bytes = config.limits.memory_bytes_or(rt::budget::DEFAULT_BYTES);
+    fit_to_memory(&mut knobs, memory_bytes);
+
     if let Some(entries) = config.storage.snapshot_entries {
         knobs.snapshot_entries = entries;
     }

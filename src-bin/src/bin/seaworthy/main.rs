@@ -21,7 +21,7 @@ mod copy;
 mod terminal;
 
 // The node. The macOS build is only a client.
-#[cfg(all(target_os = "linux", feature = "profiling"))]
+#[cfg(target_os = "linux")]
 mod allocator;
 #[cfg(target_os = "linux")]
 mod crashes;

@@ -42,9 +42,8 @@ pub(crate) fn run_without_cli(args: &[String]) -> io::Result<Option<u8>> {
             runtime(args)?.block_on(init::run(args))?
         }
         _ => {
-            #[cfg(feature = "profiling")]
             if has_command(args, &["server"]) {
-                crate::allocator::switch_to_mimalloc(args)?;
+                crate::allocator::configure(args)?;
             }
             return Ok(None);
         }

@@ -18,7 +18,6 @@ pub(crate) fn run_installed_program(args: impl Iterator<Item = String>, hint: &s
     let installed = name.strip_suffix(" (deleted)").unwrap_or(&name);
     tracing::info!(program = installed, "restarting");
     let mut command = std::process::Command::new(installed);
-    #[cfg(feature = "profiling")]
     crate::allocator::reset(&mut command);
     failed(command.args(args).exec())
 }

@@ -520,7 +520,7 @@ fn of_topics(api: &Api) -> Vec<HealthCondition> {
             let what = "are unavailable: they have no leader";
             (Kind::TopicUnavailable, unavailable, what)
         } else if topic.full > 0 {
-            let what = "reject writes: their managers are out of space";
+            let what = "reject writes: their stack or their managers are out of space";
             (Kind::RecordsRefused, topic.full, what)
         } else if topic.under_replicated > 0 {
             (
