@@ -136,7 +136,7 @@ impl Answer {
     pub(crate) fn encode(&self, message: &(impl Message + Json)) -> Vec<u8> {
         match &self.transport {
             Transport::Grpc(_) => etcd_protocol::frame(message),
-            Transport::Json(answer) => answer.encode(&message.to_json()),
+            Transport::Json(answer) => answer.encode(message),
         }
     }
 

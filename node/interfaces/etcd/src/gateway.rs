@@ -7,6 +7,7 @@ use crate::access::Credential;
 use crate::cluster::{CLUSTER_VERSION, VERSION};
 use crate::encoding::{self, Received, Room, Transport};
 use crate::grpc::{TRANSFER_MAX, late};
+use crate::json::Json;
 use crate::services::Metadata;
 use crate::status::{CANCELLED, Code, REQUEST_TOO_LARGE, STOPPED, Status};
 use crate::{Node, health, services};
@@ -19,6 +20,7 @@ use hyper::body::{Body, Frame, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use prost::Message;
 use rt::budget::SMALL_BYTES;
 use rt::clock::{Deadline, Sleep};
 use rt::http::Timer;
@@ -336,13 +338,19 @@ impl Answer {
     }
 
     /// The body, or a line of the stream.
-    pub(crate) fn encode(&self, message: &Value) -> Vec<u8> {
-        let mut text = match self.lines {
-            Some(_) => format!("{{\"result\":{message}}}\n"),
-            None => message.to_string(),
+    pub(crate) fn encode(&self, message: &(impl Message + Json)) -> Vec<u8> {
+        let (prefix, suffix) = match self.lines {
+            Some(_) => ("{\"result\":", "}\n"),
+            None => ("", ""),
         };
+
+        // Base64 adds a third. A large buffer that grows would be in memory twice.
+        let mut text = Vec::with_capacity(message.encoded_len() / 2 * 3);
+        text.extend_from_slice(prefix.as_bytes());
+        message.write_json(&mut text);
+        text.extend_from_slice(suffix.as_bytes());
         text.shrink_to_fit();
-        text.into_bytes()
+        text
     }
 
     /// Waits at most until the connection gives up on a client that does not read.

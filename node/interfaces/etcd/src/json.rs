@@ -8,13 +8,15 @@ use crate::messages::*;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use bytes::Bytes;
+use serde::Serialize;
 use serde_json::{Map, Value};
 
 type Object = Map<String, Value>;
 
 /// A message, or the type of a field.
 pub(crate) trait Json: Default + PartialEq {
-    fn to_json(&self) -> Value;
+    /// Appends its text. A tree of values would hold a second copy of a large response.
+    fn write_json(&self, out: &mut Vec<u8>);
     /// The error names the field, but not its value: that may be a password.
     fn from_json(value: Value) -> Result<Self, String>;
 }
@@ -22,8 +24,8 @@ pub(crate) trait Json: Default + PartialEq {
 macro_rules! scalars {
     ($($type:ty: $expected:literal, $write:expr, $read:expr;)*) => {$(
         impl Json for $type {
-            fn to_json(&self) -> Value {
-                Value::from($write(self))
+            fn write_json(&self, out: &mut Vec<u8>) {
+                $write(self, out);
             }
 
             fn from_json(value: Value) -> Result<Self, String> {
@@ -34,13 +36,21 @@ macro_rules! scalars {
 }
 
 scalars! {
-    i64: "an integer", i64::to_string, integer;
-    u64: "an integer from 0", u64::to_string, integer;
-    i32: "a known name or its number", i32::clone, integer;
-    u32: "an integer from 0", u32::clone, integer;
-    bool: "true or false", bool::clone, Value::as_bool;
-    String: "a string", String::clone, string;
-    Bytes: "a string in base64", to_base64, from_base64;
+    i64: "an integer", write_quoted, integer;
+    u64: "an integer from 0", write_quoted, integer;
+    i32: "a known name or its number", write_plain, integer;
+    u32: "an integer from 0", write_plain, integer;
+    bool: "true or false", write_plain, Value::as_bool;
+    String: "a string", write_plain, string;
+    Bytes: "a string in base64", write_base64, from_base64;
+}
+
+fn write_plain(value: &impl Serialize, out: &mut Vec<u8>) {
+    serde_json::to_writer(out, value).expect("a scalar can be written to memory");
+}
+
+fn write_quoted(number: &impl ToString, out: &mut Vec<u8>) {
+    write_plain(&number.to_string(), out);
 }
 
 fn integer<T: std::str::FromStr>(value: &Value) -> Option<T> {
@@ -54,8 +64,10 @@ fn string(value: &Value) -> Option<String> {
     value.as_str().map(str::to_owned)
 }
 
-fn to_base64(bytes: &[u8]) -> String {
-    STANDARD.encode(bytes)
+fn write_base64(bytes: &[u8], out: &mut Vec<u8>) {
+    out.push(b'"');
+    out.extend_from_slice(STANDARD.encode(bytes).as_bytes());
+    out.push(b'"');
 }
 
 /// Takes both alphabets, and the line breaks that the program `base64` writes.
@@ -74,8 +86,11 @@ fn from_base64(value: &Value) -> Option<Bytes> {
 }
 
 impl<T: Json> Json for Option<T> {
-    fn to_json(&self) -> Value {
-        self.as_ref().map_or(Value::Null, T::to_json)
+    fn write_json(&self, out: &mut Vec<u8>) {
+        match self {
+            Some(value) => value.write_json(out),
+            None => out.extend_from_slice(b"null"),
+        }
     }
 
     fn from_json(value: Value) -> Result<Self, String> {
@@ -84,8 +99,15 @@ impl<T: Json> Json for Option<T> {
 }
 
 impl<T: Json> Json for Vec<T> {
-    fn to_json(&self) -> Value {
-        self.iter().map(T::to_json).collect()
+    fn write_json(&self, out: &mut Vec<u8>) {
+        out.push(b'[');
+        for (index, item) in self.iter().enumerate() {
+            if index > 0 {
+                out.push(b',');
+            }
+            item.write_json(out);
+        }
+        out.push(b']');
     }
 
     fn from_json(value: Value) -> Result<Self, String> {
@@ -96,14 +118,30 @@ impl<T: Json> Json for Vec<T> {
     }
 }
 
+/// Begins a field of the object that is open at the end of `out`.
+fn write_name(name: &str, out: &mut Vec<u8>) {
+    if out.last() != Some(&b'{') {
+        out.push(b',');
+    }
+    write_plain(&name, out);
+    out.push(b':');
+}
+
 /// `names` has the names of an enumeration by number. It is empty for other fields.
-fn write<T: Json>(object: &mut Object, name: &str, names: &[&str], field: &T) {
-    if *field != T::default() {
-        let value = field.to_json();
-        let named = value
-            .as_u64()
-            .and_then(|at| names.get(usize::try_from(at).ok()?));
-        object.insert(name.to_owned(), named.map_or(value, |name| (*name).into()));
+fn write<T: Json>(out: &mut Vec<u8>, name: &str, names: &[&str], field: &T) {
+    if *field == T::default() {
+        return;
+    }
+    write_name(name, out);
+    let start = out.len();
+    field.write_json(out);
+
+    if !names.is_empty()
+        && let Ok(number) = serde_json::from_slice::<usize>(&out[start..])
+        && let Some(name) = names.get(number)
+    {
+        out.truncate(start);
+        write_plain(name, out);
     }
 }
 
@@ -135,14 +173,17 @@ macro_rules! messages {
     ($($message:ident { $($field:ident $(as $name:literal)? $(in $names:ident)?),* }
         $(+ $oneof:ident: $kind:ident { $($variant:ident $key:literal),* })?;)*) => {$(
         impl Json for $message {
-            fn to_json(&self) -> Value {
-                let mut object = Object::new();
-                $(write(&mut object, first!($($name,)? stringify!($field)), first!($($names,)? &[]), &self.$field);)*
+            fn write_json(&self, out: &mut Vec<u8>) {
+                out.push(b'{');
+                $(write(out, first!($($name,)? stringify!($field)), first!($($names,)? &[]), &self.$field);)*
                 $(match &self.$oneof {
-                    $(Some($kind::$variant(value)) => drop(object.insert($key.to_owned(), value.to_json())),)*
+                    $(Some($kind::$variant(value)) => {
+                        write_name($key, out);
+                        value.write_json(out);
+                    })*
                     None => {}
                 })?
-                Value::Object(object)
+                out.push(b'}');
             }
 
             fn from_json(value: Value) -> Result<Self, String> {
@@ -170,8 +211,8 @@ fn into_object(value: Value) -> Result<Object, String> {
 }
 
 impl Json for AnyRequest {
-    fn to_json(&self) -> Value {
-        Value::Object(Object::new())
+    fn write_json(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(b"{}");
     }
 
     fn from_json(value: Value) -> Result<Self, String> {
