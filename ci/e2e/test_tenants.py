@@ -1,11 +1,14 @@
 """The deploy key of a stack reaches neither another stack, nor a service that controls its machine."""
 
 import json
+import socket
+import sys
 from pathlib import Path
 
 import pytest
 
-from harness import registry, shell, until
+from harness import registry, run, shell, until
+from harness.network import GATEWAY
 
 
 class User:
@@ -91,3 +94,34 @@ def test_a_stack_gets_half_of_a_limit(machine):
     assert {"resource": "secrets", "used": 500, "share": 500, "quota": None, "limit": 1000} in usage
 
     admin.run("secret create blog-password --stack blog --from-stdin")
+
+
+FLOOD = """
+import socket, sys
+senders = []
+for number in range(int(sys.argv[2])):
+    if number % 60000 == 0:
+        senders.append(socket.socket(type=socket.SOCK_DGRAM))
+    senders[-1].sendto(b"", (sys.argv[1], 1024 + number % 60000))
+"""
+
+
+def test_a_stack_cannot_fill_the_conntrack_table(new_cluster):
+    (machine,) = new_cluster(1)
+    registry.push("library/idle:latest", registry.Layer(), Cmd=["sleep", "999"], StopSignal="SIGKILL")
+    User(machine).apply("greedy", {"app": {"command": ["sleep", "998"]}})
+    User(machine).apply("shop", {"app": {}})
+
+    def connects(stack):
+        return not machine.try_cli(f"exec {stack}-app -- busybox nc -w 1 {GATEWAY} {port} -e true")[0]
+
+    with socket.create_server((GATEWAY, 0)) as server:
+        port = server.getsockname()[1]
+        assert connects("greedy")
+
+        (pid,) = run("pgrep", "-xf", "sleep 998").split()
+        count = int(Path("/proc/sys/net/netfilter/nf_conntrack_max").read_text()) * 7 // 10
+        run("nsenter", "--target", pid, "--net", sys.executable, "-c", FLOOD, GATEWAY, str(count))
+        until("the stack is limited", lambda: not connects("greedy"), 20)
+        assert connects("shop") and "stack greedy has used its share" in machine.log()
+        until("its entries have expired", lambda: connects("greedy"), 60)

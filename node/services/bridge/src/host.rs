@@ -436,7 +436,7 @@ route add default via {gateway}"
     }
 }
 
-fn find_program(name: &str) -> Option<PathBuf> {
+pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
     let mut paths = PATH.split(':').map(|dir| Path::new(dir).join(name));
     paths.find(|path| path.exists())
 }

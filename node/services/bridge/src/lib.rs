@@ -17,7 +17,8 @@
 //!
 //! Reading order: `subnet`, addresses and names of interfaces, and `rules`, the nftables table
 //! (both pure); `host`, the commands; `sockets`; `network`, the state of one worker, with
-//! `host_ports`; `firewall`, exceptions in the rules of other programs, and `probe`, their test.
+//! `host_ports` and `conntrack_share`; `firewall`, exceptions in the rules of other programs, and
+//! `probe`, their test.
 //! The proxy's process (`docs/internals/decisions/proxy-process.md`): `control`, its
 //! protocol; in the worker `supervisor`, with `proxy_client`; in the process itself
 //! `proxy_process`, with `gateway`, `handshake`, `names` and `dns`, the servers for containers, and
@@ -28,6 +29,7 @@
 //! IPv6 in containers.
 
 mod conntrack;
+mod conntrack_share;
 mod control;
 mod datagrams;
 pub mod dns;

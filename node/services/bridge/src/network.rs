@@ -1,11 +1,12 @@
 //! The network of one worker: its containers, and the bridge and the rules that follow from them.
 
-use crate::conntrack::Conntrack;
+use crate::conntrack::{Conntrack, RuleChange};
+use crate::conntrack_share::{Tenants, Usage};
 use crate::control::Caller;
 use crate::firewall::Firewalls;
 use crate::handshake::Handshakes;
 use crate::host::Host;
-use crate::rules::Rules;
+use crate::rules::{self, Rules};
 use crate::subnet::{CONTAINERS_MAX, Subnet, veth};
 use crate::supervisor::{HostPort, Supervisor};
 use crate::{dns, host_ports, probe, sockets};
@@ -25,6 +26,8 @@ use worker_protocol::assignment::Assignment;
 
 /// Pause between two checks whether the rules still exist: reloading a firewall removes them.
 const CHECK_PAUSE: Duration = Duration::from_secs(5);
+/// Pause between two checks how full the conntrack table is.
+const CONNTRACK_PAUSE: Duration = Duration::from_secs(1);
 /// Time for clients to receive what a container wrote before it exited. A client that does not
 /// read delays the container's restart by this much.
 const LINGER_MAX: Duration = Duration::from_secs(2);
@@ -161,6 +164,9 @@ impl Bridge {
         }
         if is_change {
             self.host.nft(&wanted.script()).await?;
+            if let Err(error) = self.delete_stale_entries(applied.as_ref(), &wanted).await {
+                tracing::warn!(%error, "cannot delete the conntrack entries of ended containers");
+            }
         }
         // Only now: the worker's own rules must separate the networks first.
         if is_missing {
@@ -173,6 +179,25 @@ impl Bridge {
         }
         device.applied = Some(wanted);
         Ok((device.subnet, device.mtu))
+    }
+
+    /// `before` is None if the previous rules are unknown.
+    async fn delete_stale_entries(&self, before: Option<&Rules>, now: &Rules) -> io::Result<()> {
+        let containers = before.into_iter().flat_map(|rules| &rules.containers);
+        let released = containers.filter(|address| !now.containers.contains(address));
+        let is_new = |port: &&_| before.is_none_or(|rules| !rules.host_ports.contains(port));
+        let new_ports = now.host_ports.iter().filter(is_new);
+        let change = RuleChange {
+            released: released.copied().collect(),
+            new_ports: new_ports.map(|(port, _)| *port).collect(),
+            subnet: now.subnet,
+        };
+        if change.released.is_empty() && change.new_ports.is_empty() {
+            return Ok(());
+        }
+
+        let delete = move || Conntrack::open()?.delete_stale(&change);
+        self.host.on_thread(delete).await
     }
 
     /// While the NAT rules are missing, a response arrives untranslated, and its server gets a
@@ -273,6 +298,57 @@ impl Bridge {
         }
     }
 
+    /// See [`crate::conntrack_share`].
+    async fn share_conntrack_table(self) {
+        let mut throttled = Tenants::new();
+        let mut pause = CONNTRACK_PAUSE;
+        loop {
+            self.clock.sleep(pause).await;
+            let tenants = self.tenants();
+            let Some(subnet) = tenants.values().flatten().next().copied().map(Subnet::of) else {
+                continue;
+            };
+
+            // Listing a large table is expensive, so it gets at most a third of the time.
+            let began = self.clock.now();
+            let usage = Usage::measure(&self.host).await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot list the conntrack table");
+                None
+            });
+            pause = (2 * self.clock.now().since(began)).clamp(CONNTRACK_PAUSE, CHECK_PAUSE);
+
+            let greedy = usage.map_or_else(Tenants::new, |usage| usage.over_share(tenants));
+            for name in greedy.keys().filter(|name| !throttled.contains_key(*name)) {
+                tracing::warn!(
+                    "{name} has used its share of the conntrack table, and cannot open \
+                     connections: close some, or raise net.netfilter.nf_conntrack_max"
+                );
+            }
+            if !greedy.is_empty() || !throttled.is_empty() {
+                let script = rules::throttle(subnet, greedy.values().flatten());
+                if let Err(why) = self.host.nft(&script).await {
+                    tracing::warn!(why, "cannot limit the connections of containers");
+                }
+            }
+            throttled = greedy;
+        }
+    }
+
+    fn tenants(&self) -> Tenants {
+        let mut tenants = Tenants::new();
+        for container in lock(&self.state).containers.values() {
+            let Some((_, own)) = &container.attached else {
+                continue;
+            };
+            let name = match &own.spec.stack {
+                Some(stack) => format!("stack {stack}"),
+                None => format!("service {}", own.spec.name),
+            };
+            tenants.entry(name).or_default().push(container.address);
+        }
+        tenants
+    }
+
     async fn probe_if_due(
         &self,
         subnet: Subnet,
@@ -367,6 +443,7 @@ impl Network for Bridge {
                 }
                 this.repair().await;
             });
+            self.tasks.spawn(self.clone().share_conntrack_table());
         })
     }
 

@@ -125,6 +125,7 @@ table ip {table} {{
   map forwarded {{ type ipv4_addr : ipv4_addr; }}
   set own_names {{ type ipv4_addr . ipv4_addr; }}
   set connecting {{ type ipv4_addr . inet_service . ipv4_addr; flags dynamic, timeout; timeout 12s; size 131072; }}
+  set throttled {{ type ipv4_addr; flags timeout; timeout 30s; }}
   chain connect {{
     {syn} != @connecting add @connecting {{ {syn} }} ip saddr . ip daddr != @own_names dnat to ip daddr map @forwarded
     log group {group} queue-threshold 1 drop
@@ -173,6 +174,7 @@ table ip {table} {{
   chain forward {{
     type filter hook forward priority 0;
     ip daddr {names} reject
+    ct state new ip saddr @throttled drop
     ct state invalid iifname "{bridge}" oifname "{bridge}" ip protocol tcp drop
     ct status & (dnat | assured) == dnat ct direction reply ct original ip daddr {names} jump handshake
 {neighbours}
@@ -185,6 +187,7 @@ table ip {table} {{
   }}
   chain input {{
     type filter hook input priority 0;
+    ct state new ip saddr @throttled drop
     {internal}
   }}
   chain postrouting {{
@@ -205,6 +208,17 @@ pub(crate) fn forward_names(subnet: Subnet, targets: &[(Ipv4Addr, Ipv4Addr)]) ->
     for (name, container) in targets {
         script += &format!("add element ip {table} forwarded {{ {name} : {container} }}\n");
         script += &format!("add element ip {table} own_names {{ {container} . {name} }}\n");
+    }
+    script
+}
+
+/// One transaction that sets which containers cannot open connections. That ends by itself if the
+/// worker dies.
+pub(crate) fn throttle<'a>(subnet: Subnet, all: impl Iterator<Item = &'a Ipv4Addr>) -> String {
+    let table = subnet.table();
+    let mut script = format!("flush set ip {table} throttled\n");
+    for container in all {
+        script += &format!("add element ip {table} throttled {{ {container} }}\n");
     }
     script
 }
