@@ -85,6 +85,7 @@ mod tests {
             reports: 0,
             authority: 0,
             cannot_save: false,
+            probes: Default::default(),
         })
     }
 

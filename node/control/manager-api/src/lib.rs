@@ -515,9 +515,8 @@ impl Handle {
         self.status.borrow().removed_error()
     }
 
-    /// The time by which API keys and tokens end, milliseconds since the Unix epoch. Their ends
-    /// come from time stamps in the log, which never go back. So if a leader's clock was ahead
-    /// once, this stays ahead of the clocks, too.
+    /// The current log time, milliseconds. API keys and tokens expire by it. It stays ahead of the
+    /// wall clocks if a leader's clock was ahead once, so it is no date: see the view's calendar.
     pub fn log_time_ms(&self) -> u64 {
         let (now, newest_ms) = (self.clock.now(), self.cluster.cluster.borrow().newest_ms());
         let mut known = lock(&self.log_time);

@@ -31,7 +31,7 @@ pub struct Endpoints {
     floating_ips: Vec<FloatingIp>,
     /// The addresses of the workers, and the entry at which they were seen to change.
     workers: (u64, BTreeMap<WorkerId, String>),
-    /// The same for the workers that are unreachable or down.
+    /// The same for the workers that are unreachable, also by probes, or down.
     unreachable: (u64, BTreeSet<WorkerId>),
     /// The newest entry that it contains.
     index: u64,
@@ -106,7 +106,7 @@ impl Endpoints {
         let workers = cluster.fleet.view.workers.values();
         let gone = BTreeSet::from_iter(
             workers
-                .filter(|worker| worker.is_gone())
+                .filter(|worker| worker.is_gone() || worker.fitness.is_unreachable())
                 .map(|worker| worker.id),
         );
         if self.index == 0 || gone != self.unreachable.1 {
@@ -121,7 +121,9 @@ impl Endpoints {
         let workers = balancer
             .iter()
             .flat_map(|_| cluster.fleet.view.workers.values());
-        let drained = workers.filter(|worker| worker.availability == Availability::Drain);
+        let drained = workers.filter(|worker| {
+            worker.availability == Availability::Drain || worker.fitness.is_unreachable()
+        });
         let drained = BTreeSet::from_iter(drained.map(|worker| worker.id));
         if self.balancer.as_ref() != balancer || self.drained != drained {
             (self.balancer, self.drained) = (balancer.cloned(), drained);
@@ -194,6 +196,7 @@ fn part(service: &ServiceEndpoints, worker: WorkerId) -> ServiceEndpoints {
         tasks: tasks.cloned().collect(),
         name: service.name.clone(),
         aliases: service.aliases.clone(),
+        host_paths: service.host_paths.clone(),
         stack: service.stack.clone(),
         ports: service.ports.clone(),
         udp_ports: service.udp_ports.clone(),
@@ -213,9 +216,17 @@ fn part(service: &ServiceEndpoints, worker: WorkerId) -> ServiceEndpoints {
 fn of_service(cluster: &ClusterState, service: &Service) -> ServiceEndpoints {
     let spec = &service.current.spec;
     let tasks = || cluster.fleet.view.tasks.of_service(service.id);
-    let has_healthy = tasks().any(|task| task.is_available());
-    let is_listed =
-        |task: &Task| task.is_available() || !has_healthy && is_last_resort(&cluster.fleet, task);
+    let is_usable = |task: &Task| {
+        let worker = task
+            .worker
+            .and_then(|id| cluster.fleet.view.workers.get(&id));
+        task.is_available() && !worker.is_some_and(|worker| worker.fitness.is_unreachable())
+    };
+    let has_usable = tasks().any(is_usable);
+    let is_listed = |task: &Task| {
+        is_usable(task)
+            || !has_usable && (task.is_available() || is_last_resort(&cluster.fleet, task))
+    };
     let healthy = tasks().filter(|task| is_listed(task));
     let starting = tasks()
         .filter(|task| task.is_live() && !task.is_available())
@@ -242,6 +253,7 @@ fn of_service(cluster: &ClusterState, service: &Service) -> ServiceEndpoints {
         service: service.id,
         name: spec.name.clone(),
         aliases: spec.container.aliases.clone(),
+        host_paths: spec.host_paths().into_iter().cloned().collect(),
         stack: spec.stack.clone(),
         ports: spec.published_ports().collect(),
         udp_ports: spec.published_udp_ports().collect(),

@@ -3,6 +3,7 @@
 //! A job that serves workers answers them itself. What the manager must know comes back as
 //! [`Completion`].
 
+use super::fitness::Findings;
 use super::liveness::PeerView;
 use super::prober::Evidence;
 use super::registration::acknowledged;
@@ -55,6 +56,7 @@ pub(super) enum JobResult {
     Registered,
     Reported,
     DiskRecorded(Result<(), Error>),
+    FitnessRecorded(Result<(), Error>),
     /// The result of the probe that began at this time.
     Probed(WorkerId, Instant, Evidence),
     ReachabilityRecorded(WorkerId, Result<(), Error>),
@@ -240,6 +242,25 @@ pub(super) fn record_disk(context: Context, term: Term, call: &HeartbeatCall) ->
     };
     job(term, async move {
         JobResult::DiskRecorded(context.command(&command).await.map(drop))
+    })
+}
+
+/// Takes the place of a plan, because schedules depend on it.
+pub(super) fn record_clock_offset(context: Context, term: Term, ahead_ms: u64) -> Job {
+    let command = Command::ClockOffset { term, ahead_ms };
+    job(term, async move {
+        JobResult::PlanApplied(context.command(&command).await.map(drop))
+    })
+}
+
+pub(super) fn record_fitness(context: Context, term: Term, findings: Findings) -> Job {
+    let command = Command::ProbeResults {
+        term,
+        workers: findings.workers,
+        addresses: findings.addresses,
+    };
+    job(term, async move {
+        JobResult::FitnessRecorded(context.command(&command).await.map(drop))
     })
 }
 

@@ -2,11 +2,14 @@
 //!
 //! Nothing here blocks. Calls, completed jobs and the time come in. Replies go out immediately, and
 //! [`LeaderState::poll_jobs`] hands new jobs to the loop: at most one of each kind at a time,
-//! except registrations. `expired_workers` marks workers down, `passes` runs the reconciler.
+//! except registrations. `expired_workers` marks workers down, `unfit_workers` marks them unfit,
+//! and `passes` runs the reconciler.
 
 mod expired_workers;
 mod passes;
+mod unfit_workers;
 
+use super::fitness::Assessor;
 use super::jobs::{self, Heartbeat, Job, JobResult, PendingReport};
 use super::leases::Leases;
 use super::liveness::{Liveness, unadopted_contacts};
@@ -24,6 +27,7 @@ use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
+use unfit_workers::must_lose_lease;
 use worker_protocol::report::WorkerReports;
 use worker_protocol::{Call, HeartbeatCall, RegisterCall, Reply};
 
@@ -46,6 +50,8 @@ struct InFlight {
     reporting: bool,
     /// Proposes what a heartbeat says of a disk. Later heartbeats repeat what is missing.
     recording_disk: bool,
+    /// Proposes the results of probes. The next assessment repeats what is missing.
+    recording_fitness: bool,
     /// Computes or proposes a plan.
     planning: bool,
     /// Marks workers down, or asks other managers about them first.
@@ -84,6 +90,12 @@ pub(super) struct LeaderState {
     next_suspects_check: Instant,
     /// Workers whose mark as unreachable is being set or cleared.
     recording_reachability: BTreeSet<WorkerId>,
+    /// When it may next record how far log time is ahead of its wall clock.
+    next_clock_record: Instant,
+    assessor: Assessor,
+    next_assessment: Instant,
+    /// When this manager may try again to give up the leadership because its machine is unfit.
+    next_unfit_transfer: Instant,
     leases: Leases,
     /// Calls that arrived before `caught_up`.
     early_calls: Vec<QueuedCall>,
@@ -145,6 +157,13 @@ impl LeaderState {
             suspects: Suspects::new(context.knobs.worker_unreachable),
             next_suspects_check: now,
             recording_reachability: BTreeSet::new(),
+            next_clock_record: now,
+            assessor: Assessor::new(
+                context.clock.time_scale(),
+                context.knobs.worker_heartbeat_interval(),
+            ),
+            next_assessment: now,
+            next_unfit_transfer: now,
             leases: Leases::new(context.knobs.worker_lease, now),
             early_calls: Vec::new(),
             unconfirmed: Vec::new(),
@@ -316,7 +335,7 @@ impl LeaderState {
         }
     }
 
-    fn on_heartbeat(&mut self, call: HeartbeatCall, answer: Answer) {
+    fn on_heartbeat(&mut self, mut call: HeartbeatCall, answer: Answer) {
         debug_assert!(
             self.caught_up,
             "an earlier leader may have ended the registration"
@@ -346,17 +365,26 @@ impl LeaderState {
             self.liveness.on_fully_reported(call.worker, now_ms);
         }
         let version = details.assignments_version;
+        let probes = std::mem::take(&mut call.probes);
+        self.assessor.on_heartbeat(call.worker, probes, now);
+        self.assess_fitness(now);
         if is_unreachable(&self.cluster, call.worker) {
             self.record_reachability(call.worker, call.epoch, true);
         }
         if !registration::needs_lease(&self.cluster.fleet, call.worker) {
-            return answer(Ok(self.context.heartbeat_reply(&call, version, 0)));
+            return answer(Ok(self.heartbeat_reply(&call, version, 0)));
         }
         if self.unconfirmed.len() + self.confirmed.len() < self.context.knobs.worker_calls_max {
             self.unconfirmed.push(Heartbeat { call, answer });
         } else {
             answer(Err(overloaded()));
         }
+    }
+
+    fn heartbeat_reply(&self, call: &HeartbeatCall, version: u64, lease_ms: u64) -> Reply {
+        let probes = self.assessor.targets(call.worker);
+        self.context
+            .heartbeat_reply(call, version, lease_ms, probes)
     }
 
     fn on_report(&mut self, mut reports: WorkerReports, answer: Answer) {
@@ -426,6 +454,10 @@ impl LeaderState {
                 self.in_flight.recording_disk = false;
                 self.succeeded("record the state of a worker's disk", result);
             }
+            JobResult::FitnessRecorded(result) => {
+                self.in_flight.recording_fitness = false;
+                self.succeeded("record the results of probes", result);
+            }
             JobResult::Probed(worker, began, evidence) => {
                 if let Some(due) = self.suspects.on_probed(worker, began, evidence, now) {
                     self.next_suspects_check = self.next_suspects_check.min(due);
@@ -468,10 +500,7 @@ impl LeaderState {
                 }
             }
             JobResult::LeadershipTransferred(result) => {
-                self.succeeded(
-                    "transfer leadership to a manager that reaches more workers",
-                    result,
-                );
+                self.succeeded("transfer leadership to a better connected manager", result);
             }
         }
         self.grant_leases();
@@ -526,8 +555,8 @@ impl LeaderState {
             };
             // A plan that relies on the end of a lease may still be committed after a timeout. The
             // entry that clears the mark comes after it.
-            if is_unreachable(&cluster, call.worker) {
-                answer(Ok(self.context.heartbeat_reply(&call, version, 0)));
+            if is_unreachable(&cluster, call.worker) || must_lose_lease(&cluster, call.worker) {
+                answer(Ok(self.heartbeat_reply(&call, version, 0)));
                 continue;
             }
             // The plan in flight may replace the tasks of a worker whose lease had expired.
@@ -536,7 +565,7 @@ impl LeaderState {
             );
             let lease_ms = self.context.knobs.worker_lease.as_millis();
             let lease_ms = u64::try_from(lease_ms).unwrap_or(u64::MAX);
-            answer(Ok(self.context.heartbeat_reply(&call, version, lease_ms)));
+            answer(Ok(self.heartbeat_reply(&call, version, lease_ms)));
             self.leases.granted(call.worker, self.now());
         }
     }
@@ -575,6 +604,7 @@ impl LeaderState {
                 target,
             ));
         }
+        jobs.extend(self.check_clock(now));
         if !self.in_flight.planning && self.pass_due(now).is_some_and(|due| now >= due) {
             jobs.push(self.start_pass(now));
         }

@@ -40,6 +40,7 @@
 //! - `liveness` with `failure_detector`: last contact of each worker, and which workers have
 //!   expired
 //! - `suspects` with `prober`: which silent workers are unreachable, long before they expire
+//! - `fitness`: what each machine is fit for, from the probes between workers
 //! - `leases`: when leases expire
 //! - `assignments`: the tasks that a worker must run
 //! - `leader`: the state of one leader's term
@@ -62,6 +63,7 @@ pub mod calls;
 pub mod dry_run;
 pub mod endpoints;
 mod failure_detector;
+mod fitness;
 pub mod image_sources;
 mod jobs;
 mod leader;
@@ -88,6 +90,7 @@ use rt::{Clock, Env, Instant, IoThread, Journal};
 use std::sync::Arc;
 use telemetry::Metrics;
 use tokio::sync::{mpsc, watch};
+use worker_protocol::probe::ProbeTarget;
 use worker_protocol::{Call, HeartbeatCall, Reply};
 
 /// Everything that the manager and its jobs use. Clones share the same state.
@@ -254,6 +257,7 @@ impl Context {
         call: &HeartbeatCall,
         assignments_version: u64,
         lease_ms: u64,
+        probes: Option<Vec<ProbeTarget>>,
     ) -> Reply {
         let pace = self.knobs.worker_heartbeat_interval();
         let is_usual = pace == self.knobs.worker_heartbeat;
@@ -265,6 +269,7 @@ impl Context {
             lease_ms,
             heartbeat_interval_ms: (!is_usual).then_some(heartbeat_interval_ms),
             managers: manager_addresses(&self.status.borrow()),
+            probes,
         }
     }
 

@@ -39,7 +39,7 @@ pub(crate) fn effects(
             (true, true) => (false, "Moves to another machine. Clients must reconnect."),
         };
         Some(FloatingIpEffect {
-            address: ip.address.to_string(),
+            address: ip.host(),
             is_lost,
             summary: summary.to_owned(),
         })
@@ -70,7 +70,7 @@ pub(crate) fn risks<'a>(
         (!is_safe(&causes)).then(|| Risk {
             advice: ADVICE.to_owned(),
             ..risk(
-                format!("floating-ip/{}", ip.address),
+                format!("floating-ip/{}", ip.host()),
                 &causes,
                 "no machine holds it.",
             )

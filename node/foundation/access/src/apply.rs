@@ -1,6 +1,7 @@
 //! The effect of each command: `permissions`, the settings, API keys and certificates; `tokens`;
 //! `keyring`, the data key and its rotation; `machine_keys`.
 
+mod expiries;
 mod keyring;
 mod machine_keys;
 mod permissions;

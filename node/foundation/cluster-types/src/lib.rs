@@ -3,12 +3,15 @@
 //! Reading order: [`site`], the role of a cluster in a pair; [`site_topics`], the topics that both
 //! share; [`repair`], the automatic replacement of managers; [`backup`], the recovery key and the
 //! origin of a restored cluster; [`machine`], changes of roles; [`backup_schedule`], when backups
-//! run and how they ended; [`storage`], the replicas of volumes.
+//! run and how they ended; [`storage`], the replicas of volumes; [`fitness`], what a machine
+//! can serve; [`calendar`], the dates of log times.
 //!
 //! Not here: the commands that change them (`state::cluster`).
 
 pub mod backup;
 pub mod backup_schedule;
+pub mod calendar;
+pub mod fitness;
 pub mod machine;
 pub mod repair;
 pub mod site;

@@ -58,6 +58,11 @@ pub fn peer_address(stream: &Stream) -> Option<SocketAddr> {
     socket_of(stream)?.peer_addr().ok()
 }
 
+/// The payload of a full-size packet, bytes. None for a stream without a socket.
+pub fn segment_bytes(stream: &Stream) -> Option<u32> {
+    socket2::SockRef::from(socket_of(stream)?).tcp_mss().ok()
+}
+
 /// Enables TCP keepalive, if the stream has a socket. A peer that has rebooted resets the
 /// connection within `idle` (whole seconds). A silent one is given up after 100 times as long.
 pub fn keep_alive(stream: &Stream, idle: Duration) {
@@ -97,6 +102,10 @@ pub trait NetDriver: Send + Sync {
     /// See [`Net::connect_if`]. The default is for simulated networks, whose hosts have only names.
     fn connect_if(&self, address: &str, _: IpFilter) -> BoxFuture<'static, io::Result<Stream>> {
         self.connect(address)
+    }
+    /// See [`Net::connect_from`].
+    fn connect_from(&self, _address: &str, _port: u16) -> BoxFuture<'static, io::Result<Stream>> {
+        Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
     }
 }
 
@@ -183,5 +192,11 @@ impl Net {
     /// Connects to `address`, but only to those IP addresses of its host that `is_allowed`.
     pub async fn connect_if(&self, address: &str, is_allowed: IpFilter) -> io::Result<Stream> {
         self.0.connect_if(address, is_allowed).await
+    }
+
+    /// Connects to `address` (`ip:port`) from a local `port`, which connections to other addresses
+    /// may share. Closing the connection resets it, so the port can be used again at once.
+    pub async fn connect_from(&self, address: &str, port: u16) -> io::Result<Stream> {
+        self.0.connect_from(address, port).await
     }
 }

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Pause after a failed accept, because the cause (no free file descriptors) does not disappear
 /// immediately.
-pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The connections of one protocol. It may have several listeners. Clones share the limit.
 #[derive(Clone)]

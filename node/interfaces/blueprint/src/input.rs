@@ -357,6 +357,7 @@ impl Blueprint {
             service.start_ms = old.and_then(|old| old.start_ms);
             let key = stack.keys.get(&spec.name).cloned();
             service.compose_name = key.filter(|key| key != service.key());
+            service.require_host_paths(spec, &[]);
             if let Some(why) = stack.unread.get(&spec.name) {
                 let gap = format!(
                     "The variables of {} may name more dependencies: {why}.",

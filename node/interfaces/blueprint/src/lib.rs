@@ -228,6 +228,11 @@ impl Blueprint {
     }
 }
 
+/// Every Linux machine has these.
+const STANDARD_PATHS: &str = "/ /dev /etc /etc/group /etc/hostname /etc/hosts /etc/localtime \
+    /etc/os-release /etc/passwd /etc/resolv.conf /etc/ssl/certs /etc/timezone /proc /run /sys /tmp \
+    /usr/share/zoneinfo /var/log /var/run";
+
 impl Service {
     /// Keeps of `spec` only what a rehearsal needs.
     pub fn new(spec: &Spec) -> Self {
@@ -244,6 +249,37 @@ impl Service {
             compose_name: None,
             unread_image: None,
             gaps: Vec::from_iter(spec.builtin.is_some().then_some(builtin)),
+        }
+    }
+
+    /// Keeps it off the machines that lack a host path of `full`, which is its specification.
+    /// `machines` has each worker's name, and whether the paths that it has reported exist.
+    pub fn require_host_paths(
+        &mut self,
+        full: &Spec,
+        machines: &[(&str, &BTreeMap<String, bool>)],
+    ) {
+        for path in full.host_paths() {
+            let lacking = machines
+                .iter()
+                .filter(|(_, paths)| paths.get(path) == Some(&false));
+            for (name, _) in lacking {
+                let constraints = &mut self.spec.placement.constraints;
+                let rule = format!("node.name != {name}");
+                if !constraints.contains(&rule) {
+                    constraints.push(rule);
+                }
+            }
+
+            let is_known =
+                !machines.is_empty() && machines.iter().all(|(_, it)| it.contains_key(path));
+            if !is_known && !STANDARD_PATHS.split(' ').any(|standard| standard == path) {
+                self.gaps.push(format!(
+                    "Some machines may lack a host path or device of {}. An export of the running cluster knows which.",
+                    self.key()
+                ));
+                return;
+            }
         }
     }
 

@@ -174,6 +174,7 @@ const BAD_EVENTS = [
   "task.rejected",
   "node.down",
   "node.unreachable",
+  "node.unfit",
   "certificate.failed",
   "backup.failed",
   "service.rolled_back",

@@ -65,7 +65,7 @@ export function nodeState(node) {
   if (status.startsWith("unreachable")) return { word: "unreachable", kind: "bad" };
   if (status === "shutting_down") return { word: "shutting down", kind: "wait" };
   if (!worker) return { word: status, kind: status === "candidate" ? "wait" : "ok" };
-  if (status === "down") return { word: "down", kind: "bad" };
+  if (status === "down" || status === "unfit") return { word: status, kind: "bad" };
   if (worker.suspected) return { word: "not responding", kind: "wait" };
   if (worker.availability === "drain")
     return { word: worker.tasks ? "draining" : "drained", kind: "off" };

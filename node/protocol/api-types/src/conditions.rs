@@ -202,6 +202,19 @@ kinds! {
     ContainerNetwork "container_network": Failure Workers "WorkerDegraded",
         ["worker has no container network", "workers have no container network"],
         "on its machine, list the firewall's rules: nft list ruleset; iptables -S";
+    /// Other machines cannot use the worker's tasks, or its disk has failed. Tasks that fit
+    /// elsewhere have moved.
+    WorkerUnfit "worker_unfit": Failure Workers "WorkerDegraded",
+        ["worker is unfit for tasks", "workers are unfit for tasks"],
+        "repair its machine, which is then used again by itself";
+    /// Other machines reach the worker, but not its published ports at its public address.
+    PublicPathFails "public_path_fails": Failure Workers "WorkerDegraded",
+        ["worker is unfit for floating IPs", "workers are unfit for floating IPs"],
+        "repair its public network; see: seaworthy floating-ip ls";
+    /// Large packets are lost between the worker and another one, so large requests hang.
+    PacketsLost "packets_lost": Failure Workers "WorkerDegraded",
+        ["worker loses large packets", "workers lose large packets"],
+        "find the MTU of the path: tracepath -n ADDRESS";
     /// The worker has crashed repeatedly, and has not run for long since.
     WorkerCrashLoop "worker_crash_loop": Failure Workers "WorkerDegraded",
         ["worker keeps crashing", "workers keep crashing"],
@@ -216,6 +229,10 @@ kinds! {
     /// The worker's heartbeats are late.
     WorkerSilent "worker_silent": Warning Workers "HeartbeatsLate",
         ["worker is not responding", "workers are not responding"], INSPECT_NODE;
+    /// The probes of some other machine fail at the worker, which is not enough for a verdict.
+    ProbeFails "probe_fails": Warning Workers "WorkerDegraded",
+        ["worker fails probes", "workers fail probes"],
+        "check the network and the firewalls between these machines";
     /// A published port, a route or the network of containers does not work on the worker.
     WorkerDegraded "worker_degraded": Warning Workers "WorkerDegraded",
         ["worker has unavailable ports", "workers have unavailable ports"],

@@ -4,14 +4,14 @@ use crate::header::ReadHeader;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(example = FloatingIpRequest::default())]
 pub struct FloatingIpRequest {
-    /// The name of an executable in `/etc/seaworthy/floating-ip.d` that routes the address to the
-    /// machine on which it runs. Default: gratuitous ARP or neighbour advertisements.
+    /// What routes the address, or points the DNS name, to the holder: `hetzner`, `digitalocean`,
+    /// `cloudflare`, `rfc2136`, or the name of an executable in `/etc/seaworthy/floating-ip.d`.
+    /// Default: gratuitous ARP or neighbour advertisements.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hook: Option<String>,
 }
@@ -26,7 +26,8 @@ pub struct FloatingIpList {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FloatingIpInfo {
-    pub address: IpAddr,
+    /// An IP address, or a DNS name.
+    pub address: String,
     pub hook: Option<String>,
     pub state: FloatingIpState,
     /// The worker that holds it, or is about to.
@@ -37,6 +38,10 @@ pub struct FloatingIpInfo {
     pub unable: BTreeMap<String, String>,
     /// Why it is down or disabled.
     pub problem: Option<String>,
+    /// Whether the probes of other machines reach the holder at this address. Null: unknown,
+    /// because no port is published, or the network has no route from its machines to the address.
+    #[serde(default)]
+    pub is_reached: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -28,8 +28,8 @@ pub struct NodeInfo {
     pub role: NodeRole,
     /// Id, unique among nodes of the same role.
     pub id: u64,
-    /// For a worker `ready`, `joining`, `shutting_down`, `unreachable` or `down`; for a manager
-    /// `leader`, `follower`, `candidate`, `learner`, `unreachable` or `unreachable_learner`.
+    /// For a worker `ready`, `joining`, `shutting_down`, `unfit`, `unreachable` or `down`; for a
+    /// manager `leader`, `follower`, `candidate`, `learner`, `unreachable` or `unreachable_learner`.
     pub status: String,
     /// HTTP address, `host:port`.
     pub address: String,
@@ -56,6 +56,9 @@ pub struct WorkerInfo {
     /// A replicated volume that would lose its quorum if this machine were restarted now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needed_by_volume: Option<String>,
+    /// Whether the paths and devices that services mount exist on its machine.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub host_paths: BTreeMap<String, bool>,
     pub labels: BTreeMap<String, String>,
     pub capacity: Amounts,
     /// Resources reserved by tasks.

@@ -347,7 +347,7 @@ params! {
     LAYER: String = Query "layer";
     /// Whether the archive ends with this part.
     LAST_PART: bool = Query "last";
-    /// An IPv4 or IPv6 address.
+    /// An IPv4 or IPv6 address, or a DNS name.
     FLOATING_IP: String = Path "address", example("192.0.2.100");
     /// Name of the webhook.
     WEBHOOK: String = Path "name", example("new");

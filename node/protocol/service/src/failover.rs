@@ -38,12 +38,16 @@ impl Spec {
     /// Whether its tasks are given up once their worker is unreachable. The others wait until it
     /// is down: they could not start elsewhere any sooner, or are jobs that should not run twice.
     pub fn fails_over_early(&self) -> bool {
-        let serves = !(self.ports.is_empty() && self.expose.is_empty() && self.routes.is_empty());
         self.mode == Mode::Replicated
             && self.volumes.iter().all(|mount| mount.replicated)
-            && self.schedule.is_none()
-            && (serves || self.restart.condition != RestartCondition::Never)
+            && self.is_long_running()
             && (!self.lease || self.failover.lease_ms.is_some())
+    }
+
+    /// Whether it is a server, and not a job that would do its work twice if it were replaced.
+    pub fn is_long_running(&self) -> bool {
+        let serves = !(self.ports.is_empty() && self.expose.is_empty() && self.routes.is_empty());
+        self.schedule.is_none() && (serves || self.restart.condition != RestartCondition::Never)
     }
 
     pub(crate) fn check_failover(&self, faults: &mut Vec<String>) {

@@ -95,6 +95,22 @@ impl Bind {
     }
 }
 
+impl Spec {
+    /// The paths and devices that must already exist on a worker for a task to start. A path that
+    /// stands for a volume is left out, because the volume decides where its tasks run.
+    pub fn host_paths(&self) -> BTreeSet<&String> {
+        let is_volume = |bind: &Bind| {
+            let mut volumes = self.volumes.iter();
+            volumes.any(|mount| mount.worker_path.as_ref() == Some(&bind.source))
+        };
+        let binds = self.container.binds.iter();
+        let binds = binds.filter(|bind| !bind.create && !is_volume(bind));
+
+        let devices = self.container.devices.iter().map(|device| &device.source);
+        binds.map(|bind| &bind.source).chain(devices).collect()
+    }
+}
+
 /// What backups contain of a service's volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]

@@ -1,11 +1,12 @@
 //! A floating IP: an address that one worker's machine holds at a time. Managers choose the holder
-//! among the workers that report that they could hold it.
+//! among the workers that report that they could hold it. A DNS name is held in the same way.
 
 use base::types::WorkerId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 pub const FLOATING_IPS_MAX: usize = 16;
 /// Maximum length of the reason in [`AddressStatus::Unable`].
@@ -13,7 +14,11 @@ pub const REASON_CHARS_MAX: usize = 300;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FloatingIp {
+    /// Identifies it. With a DNS name, no machine has this address: see [`key_of_name`].
     pub address: IpAddr,
+    /// The hook points this name at the holder's own public address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns_name: Option<String>,
     /// The name of a program on the machines that routes the address to its caller. None: the
     /// holder announces the address on its subnet.
     pub hook: Option<String>,
@@ -23,6 +28,10 @@ pub struct FloatingIp {
     pub phase: FloatingIpPhase,
     /// The last report of each worker.
     pub workers: BTreeMap<WorkerId, AddressStatus>,
+    /// Whether the probes of other machines reach the holder at this address. None: they never
+    /// have, as in a network without a hairpin route.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub is_reached: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -62,16 +71,31 @@ pub struct AddressReport {
     pub status: AddressStatus,
 }
 
+/// The address that identifies a DNS name: its hash, in the discard prefix `100::/64` (RFC 6666).
+pub fn key_of_name(dns_name: &str) -> IpAddr {
+    let mut octets = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 0).octets();
+    octets[8..].copy_from_slice(&Sha256::digest(dns_name)[..8]);
+    octets.into()
+}
+
 impl FloatingIp {
     pub fn new(address: IpAddr, hook: Option<String>) -> Self {
         FloatingIp {
             address,
+            dns_name: None,
             hook,
             holder: None,
             generation: 0,
             phase: FloatingIpPhase::New,
             workers: BTreeMap::new(),
+            is_reached: None,
         }
+    }
+
+    /// What clients connect to: the DNS name, or else the address.
+    pub fn host(&self) -> String {
+        let address = || self.address.to_string();
+        self.dns_name.clone().unwrap_or_else(address)
     }
 
     /// Whether workers learn of it.

@@ -7,7 +7,8 @@
 //! Reading order: [`Call`] and [`Reply`], here; [`assignment`], what a worker must run; [`report`],
 //! what it tells managers; [`volume`], how managers reach the files of volumes.
 //! [`preparation`] is what a worker gets ready in advance.
-//! [`floating_ip`] is an address that moves. [`config`] is how a worker is started.
+//! [`floating_ip`] is an address that moves. [`probe`] is how machines judge each other.
+//! [`config`] is how a worker is started.
 //! Plain data: no scheduler, no state, no network.
 
 pub mod assignment;
@@ -17,6 +18,7 @@ pub mod floating_ip;
 pub mod image_source;
 pub mod image_upload;
 pub mod preparation;
+pub mod probe;
 pub mod report;
 pub mod volume;
 
@@ -112,7 +114,7 @@ impl RegisterCall {
 }
 
 /// A heartbeat of a worker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(example = HeartbeatCall::example())]
 pub struct HeartbeatCall {
     pub worker: WorkerId,
@@ -138,6 +140,8 @@ pub struct HeartbeatCall {
     /// Whether the last write of the worker's state has failed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cannot_save: bool,
+    #[serde(default, skip_serializing_if = "service::is_default")]
+    pub probes: probe::ProbeStatus,
 }
 
 impl HeartbeatCall {
@@ -151,6 +155,7 @@ impl HeartbeatCall {
             reports: 0,
             authority: 0,
             cannot_save: false,
+            probes: probe::ProbeStatus::default(),
         }
     }
 }
@@ -192,6 +197,9 @@ pub enum Reply {
         /// HTTP addresses of all managers. A long poll may outlast those that the worker knows.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         managers: Vec<String>,
+        /// The machines that the worker must probe. None: the cluster needs no probes.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        probes: Option<Vec<probe::ProbeTarget>>,
     },
     /// The reports were applied.
     Acknowledged {
@@ -249,7 +257,7 @@ pub struct EndpointsAnswer {
         deserialize_with = "base::tolerant::read"
     )]
     pub balancer: Option<balancer::Balancer>,
-    /// Whether there is a load balancer, and this worker is drained.
+    /// Whether there is a load balancer, and this worker is drained or cannot reach other tasks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_drained: bool,
     /// All addresses that a worker may hold.
@@ -274,6 +282,9 @@ pub struct ServiceEndpoints {
     /// More names, for the tasks of its stack.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub aliases: BTreeSet<String>,
+    /// Workers report whether these paths exist on their machines.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub host_paths: BTreeSet<String>,
     /// The published ports, each with its target.
     pub ports: Vec<(u16, u16)>,
     /// The same for UDP.

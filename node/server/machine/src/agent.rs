@@ -2,14 +2,15 @@
 //!
 //! It polls the managers with the certificate of the machine's worker. It starts a manager after a
 //! promotion, retires one that is no longer a member, and stops the worker of a removed machine. It
-//! also records the current managers, so that the machine outlives those that it has joined.
+//! also records the current managers, so that the machine outlives those that it has joined, and
+//! restarts the nodes when the machine's address has changed.
 //!
 //! Each transition is written to the [`Record`] before it begins, so the agent may be killed at any
 //! point. The nodes do not depend on it: they start from the record alone.
 
 use crate::credentials::{self, Login};
 use crate::record::{self, Record, Transition, file_error};
-use crate::{Host, manager_config, network};
+use crate::{Host, Setup, manager_config, network};
 use access::{TokenRole, token_hash};
 use api_types::Call;
 use api_types::machines::{AgentAction, MachineChange, ManagerAdmission, SyncAnswer, SyncRequest};
@@ -50,6 +51,8 @@ pub struct Agent {
     has_started_manager: bool,
     /// The endpoints and the CA that the CLI context and the worker were last given.
     context: (Vec<String>, String),
+    /// Whether the machine lacked its address at the last step.
+    lacked_address: bool,
 }
 
 impl Agent {
@@ -66,6 +69,7 @@ impl Agent {
             token: None,
             has_started_manager: false,
             context: Default::default(),
+            lacked_address: false,
         }
     }
 
@@ -188,6 +192,9 @@ impl Agent {
         if !record.is_complete {
             return Ok(false);
         }
+        if self.follow_address(host, &mut record).await? {
+            return Ok(false);
+        }
         let admission = self.admission(&record)?;
         self.observe(&record, admission).await?;
         self.record_managers(host, &mut record).await?;
@@ -214,6 +221,33 @@ impl Agent {
             self.finish_promotion(host, &mut record).await?;
         }
         Ok(false)
+    }
+
+    /// Returns whether the machine lacks its address. It moves at the second such step, because a
+    /// network that is being restarted may come back with the same address.
+    async fn follow_address(
+        &mut self,
+        host: &mut dyn Host,
+        record: &mut Record,
+    ) -> Result<bool, Error> {
+        let is_lost = network::has_lost_address(&self.env, record).await;
+        let was_lost = std::mem::replace(&mut self.lacked_address, is_lost);
+        if !(is_lost && was_lost) {
+            return Ok(is_lost);
+        }
+
+        let setup = Setup {
+            env: self.env.clone(),
+            tasks: self.tasks.clone(),
+            host: &mut *host,
+            invitation: None,
+        };
+        setup.follow_address(record).await?;
+        if record.has_moved {
+            self.connection = None;
+            host.restart(record).await?;
+        }
+        Ok(true)
     }
 
     async fn observe(&mut self, record: &Record, action: Option<AgentAction>) -> Result<(), Error> {

@@ -26,6 +26,7 @@ mod rejoin;
 mod relocation;
 
 pub use agent::Agent;
+pub use network::Interface;
 pub use record::{Record, etcd_port, file_error, kafka_port, write};
 
 use access::{AuthMode, TokenRole, token_hash};
@@ -62,8 +63,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub trait Host: Send + Sync {
     /// Its host name, with or without a domain.
     fn name(&self) -> String;
-    /// The address at which other machines most likely reach it.
+    /// The source address of its default route.
     fn own_address(&self) -> Option<IpAddr>;
+    /// Empty if they cannot be listed.
+    fn interfaces(&self) -> Vec<Interface> {
+        Vec::new()
+    }
     /// The source address of its connections to `manager` (`HOST:PORT`).
     fn address_towards(&self, manager: &str) -> Option<IpAddr>;
     /// What this machine lacks to run containers, each with its remedy. Changes nothing.
@@ -83,6 +88,8 @@ pub trait Host: Send + Sync {
         role: TokenRole,
         record: &'a Record,
     ) -> BoxFuture<'a, Result<(), Error>>;
+    /// Restarts the nodes with their new settings. Tasks keep running. This may end the caller.
+    fn restart<'a>(&'a mut self, record: &'a Record) -> BoxFuture<'a, Result<(), Error>>;
     /// Keeps `init` and `join` out of a data directory while the result lives.
     fn lock(&self, _dir: &std::path::Path) -> Result<Box<dyn Send + Sync>, Error> {
         Ok(Box::new(()))
@@ -216,10 +223,19 @@ impl<'a> Setup<'a> {
             }
             Some(record) => record,
             None => {
-                let address = options.address.or_else(|| self.host.own_address());
-                let address = address.ok_or_else(network::unknown_address)?;
-                let record = Record::new(options, &self.host.name(), address, Vec::new())?;
+                let (address, note) = match options.address {
+                    Some(given) => (given, None),
+                    None => {
+                        let interfaces = self.host.interfaces();
+                        network::choose_founder_address(self.host.own_address(), &interfaces)?
+                    }
+                };
+                let mut record = Record::new(options, &self.host.name(), address, Vec::new())?;
+                network::detect_nat(&self.env, &*self.host, &mut record).await?;
                 self.check_prerequisites(&record, options, None).await?;
+                if let Some(note) = note {
+                    self.host.say(&note);
+                }
                 record
             }
         };
@@ -275,6 +291,7 @@ impl<'a> Setup<'a> {
                 let mut record =
                     Record::new(&join.machine, &self.host.name(), address, members.clone())?;
                 record.is_manager = manager_token.is_some();
+                network::detect_nat(&self.env, &*self.host, &mut record).await?;
                 let is_given = join.machine.name.is_some();
                 self.choose_name(&mut record, is_given, &members, &remote)
                     .await?;

@@ -74,7 +74,7 @@ fn with_members(text: &str, members: &[&MemberConfig], token_file: Option<&str>)
     result
 }
 
-fn key(row: &str) -> &str {
+pub(crate) fn key(row: &str) -> &str {
     row.split(['=', '#']).next().unwrap_or_default().trim()
 }
 

@@ -111,7 +111,7 @@ async fn check_inbound(
     let (mut addresses, mut greeters) = (Vec::new(), Vec::new());
     for address in wanted {
         // A port in use is already a finding, except for that of a task, which can take another.
-        if let Ok(listener) = env.net.listen(&address).await {
+        if let Ok(listener) = env.net.listen(&record.listener(&address)).await {
             greeters.push(greet(listener));
             addresses.push(address);
         }
@@ -129,7 +129,7 @@ async fn check_inbound(
     if !unreachable.is_empty() {
         findings.push(format!(
             "the cluster cannot connect to {}: allow these TCP ports and {}-{} in this machine's \
-             firewall, or choose another address with --address",
+             firewall, or choose another address with --address, such as its public one behind NAT",
             unreachable.join(", "),
             task_ports.start(),
             task_ports.end()
@@ -138,7 +138,7 @@ async fn check_inbound(
     Ok(findings)
 }
 
-async fn greet(mut listener: Box<dyn Listener>) {
+pub(super) async fn greet(mut listener: Box<dyn Listener>) {
     while let Ok((mut stream, _)) = listener.accept().await {
         stream.write_all(JOIN_CHECK_GREETING).await.ok(); // The manager reports a failure.
         stream.shutdown().await.ok();

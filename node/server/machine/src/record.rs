@@ -26,7 +26,11 @@ pub struct Record {
     #[serde(skip)]
     pub dir: PathBuf,
     pub name: String,
+    /// At which other machines reach it.
     pub(super) address: IpAddr,
+    /// The address of its interface, if 1:1 NAT translates `address` to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) inside_address: Option<IpAddr>,
     /// Whether the address was taken from the routes, and so may change with them.
     #[serde(default)]
     pub(super) follows_routes: bool,
@@ -89,6 +93,7 @@ impl Record {
                     .unwrap_or_else(|| short_name(host_name)),
             )?,
             address,
+            inside_address: None,
             follows_routes: options.address.is_none(),
             has_moved: false,
             owns_name: false,
@@ -242,6 +247,39 @@ impl Record {
         SocketAddr::new(self.address, port).to_string()
     }
 
+    pub(super) fn listen_ip(&self) -> IpAddr {
+        self.inside_address.unwrap_or(self.address)
+    }
+
+    /// Where the machine listens for connections to one of its `advertised` addresses.
+    pub(super) fn listener(&self, advertised: &str) -> String {
+        crate::relocation::with_host(advertised, self.listen_ip())
+    }
+
+    /// The settings in `[listen]` that a manager needs behind NAT.
+    pub(super) fn advertise_settings(&self) -> String {
+        if self.inside_address.is_none() {
+            return String::new();
+        }
+        let setting = |(key, address): (_, String)| line(&format!("advertise_{key}"), &address);
+        self.manager_addresses().map(setting).concat()
+    }
+
+    fn manager_addresses(&self) -> [(&'static str, String); 4] {
+        [
+            ("http", self.http()),
+            ("peer", self.peer()),
+            ("kafka", self.kafka()),
+            ("etcd", self.etcd()),
+        ]
+    }
+
+    /// The flag that a worker needs behind NAT.
+    pub(super) fn advertise_flag(&self) -> Option<String> {
+        let flag = || format!("--advertise={}", self.worker());
+        self.inside_address.is_some().then(flag)
+    }
+
     pub(super) fn other_managers(&self) -> impl Iterator<Item = &MemberConfig> {
         self.managers.iter().filter(|other| other.name != self.name)
     }
@@ -271,8 +309,10 @@ impl Record {
             &self.node_dir(TokenRole::Manager).to_string_lossy(),
         );
         text += "\n[listen]\n";
-        text += &(line("http", &self.http()) + &line("peer", &self.peer()));
-        text += &(line("kafka", &self.kafka()) + &line("etcd", &self.etcd()));
+        text += &self.advertise_settings();
+        for (key, address) in self.manager_addresses() {
+            text += &line(key, &self.listener(&address));
+        }
         text += "\n[cluster]\nauth = \"required\"\n";
         manager_config::updated(&text, self)
     }
@@ -282,13 +322,14 @@ impl Record {
         let mut words = vec![
             format!("--data-dir={}", self.node_dir(TokenRole::Worker).display()),
             format!("--name={}", self.name),
-            format!("--listen={}", self.worker()),
+            format!("--listen={}", self.listener(&self.worker())),
             format!("--join={}", self.endpoints().join(",")),
             format!(
                 "--token-file={}",
                 self.token_file(TokenRole::Worker).display()
             ),
         ];
+        words.extend(self.advertise_flag());
         let (key, value) = MANAGER_LABEL;
         words.extend(self.is_manager.then(|| format!("--label={key}={value}")));
         words.extend(self.worker_flags.iter().cloned());

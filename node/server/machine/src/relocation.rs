@@ -1,4 +1,4 @@
-//! A machine that has another address than at its last start.
+//! A machine whose address has changed, while it was off or while it runs.
 //!
 //! Only files of this machine change here, so no quorum is needed. The nodes do the rest: the
 //! manager announces its address to its peers, the leader records it, and certificates, brokers and
@@ -46,7 +46,7 @@ impl Setup<'_> {
             None => agent::lock(&*self.host, &before).map(Some),
         };
         let is_lost = network::has_lost_address(&self.env, record).await;
-        if is_lost && original_responds(&self.env, record).await {
+        if is_lost && worker_responds(&self.env, record).await {
             // Otherwise the copy would take over during the next reboot of the original.
             if record.follows_routes {
                 let _lock = lock()?;
@@ -67,7 +67,10 @@ impl Setup<'_> {
         move_managers(record, moved)?;
         record.address = match given.or(address_of(&record.name, moved)) {
             Some(address) => address,
-            None if is_lost => self.routed_address(record).await?,
+            // The provider keeps the public address of a machine behind NAT.
+            None if is_lost && before.inside_address.is_none() => {
+                self.routed_address(record).await?
+            }
             None => old,
         };
         let new = record.address;
@@ -75,24 +78,24 @@ impl Setup<'_> {
             return Err(network::unknown_address());
         }
         if new != old || is_lost {
-            if network::has_lost_address(&self.env, record).await {
-                let message = format!("this machine does not have the address {new}");
-                return Err(Error::usage(
-                    message,
-                    "pass --address with one of the addresses from `ip address`",
-                ));
-            }
+            network::detect_nat(&self.env, &*self.host, record).await?;
             record.follows_routes &= given.is_none();
             record.owns_name |= !record.is_complete && !record.is_removed;
+            let (from, to) = if new == old {
+                (before.listen_ip(), record.listen_ip())
+            } else {
+                (old, new)
+            };
             self.host
-                .say(&format!("{} moves from {old} to {new}.", record.name));
+                .say(&format!("{} moves from {from} to {to}.", record.name));
         } else if record.managers == before.managers {
             return Ok(());
         }
         let _lock = lock()?;
         record.has_moved = true;
+        let (old_listen, new_listen) = (before.listen_ip(), record.listen_ip());
         for flag in &mut record.worker_flags {
-            *flag = replace_ip(flag, old, new);
+            *flag = replace_ip(flag, old_listen, new_listen);
         }
         // The last manager lists itself as a member, and then advertises that entry.
         let mut moved = moved.to_vec();
@@ -100,18 +103,22 @@ impl Setup<'_> {
         move_managers(record, &moved)?;
         // The record is saved last, so that the next start repeats an interrupted change.
         edit(&record.dir.join("node.toml"), |text| {
-            moved_config(text, old, new, &moved)
+            let text = without_settings(text, &before.advertise_settings());
+            let text = moved_config(&text, (old_listen, new_listen), old != new, &moved);
+            with_listen_settings(&text, &record.advertise_settings())
         })?;
         edit(&record.dir.join("worker.env"), |text| {
-            with_endpoints(&replace_ip(text, old, new), &record.endpoints())
+            let text = replace_ip(text, old_listen, new_listen);
+            let text = with_advertise_flag(&text, &before, record);
+            with_endpoints(&text, &record.endpoints())
         })?;
         self.host.update_context(record, false).await;
         record.save()
     }
 
     /// The address that the routes suggest. A private network may only be late, and the machine
-    /// must not move to a public one meanwhile: so the operator's choice is never replaced, and
-    /// another manager must be reachable if there is one.
+    /// must not move to a public one meanwhile: so the operator's choice is never replaced, a
+    /// private address only by a private one, and another manager must be reachable if there is one.
     async fn routed_address(&self, record: &Record) -> Result<IpAddr, Error> {
         let message = format!("this machine no longer has the address {}", record.address);
         let mut hint =
@@ -131,6 +138,8 @@ impl Setup<'_> {
                      --moved NAME=IP,... on every machine";
         }
         let routed = target.and_then(|target| self.host.address_towards(&target));
+        let is_private = network::is_private(record.address);
+        let routed = routed.filter(|routed| !is_private || network::is_private(*routed));
         routed.ok_or_else(|| Error::local(message, hint))
     }
 }
@@ -160,7 +169,7 @@ fn move_managers(record: &mut Record, moved: &[(String, IpAddr)]) -> Result<(), 
 }
 
 /// Whether a worker with this machine's name runs at the recorded address.
-async fn original_responds(env: &Env, record: &Record) -> bool {
+pub(super) async fn worker_responds(env: &Env, record: &Record) -> bool {
     let address = record.worker();
     let request = format!("GET /health HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
     let exchange = async {
@@ -198,8 +207,14 @@ pub(crate) fn edit(path: &Path, change: impl FnOnce(&str) -> String) -> Result<(
         .map_err(failed)
 }
 
-/// Edits `node.toml` line by line, which keeps the operator's settings and comments.
-fn moved_config(text: &str, old: IpAddr, new: IpAddr, moved: &[(String, IpAddr)]) -> String {
+/// Edits `node.toml` line by line, which keeps the operator's settings and comments. `old` and
+/// `new` are listen addresses. `must_announce`: the advertised address has changed.
+fn moved_config(
+    text: &str,
+    (old, new): (IpAddr, IpAddr),
+    must_announce: bool,
+    moved: &[(String, IpAddr)],
+) -> String {
     let (mut result, mut section, mut member) = (String::new(), "", None);
     for line in text.lines() {
         let key = line.split(['=', '#']).next().unwrap_or_default().trim();
@@ -210,8 +225,8 @@ fn moved_config(text: &str, old: IpAddr, new: IpAddr, moved: &[(String, IpAddr)]
             member = value.and_then(|name| address_of(name, moved));
         }
         result += &match (section, key, value.zip(member)) {
-            ("[listen]", "announce_peer", _) if old != new => continue,
-            ("[listen]", "[listen]", _) if old != new => format!("{line}\nannounce_peer = true"),
+            ("[listen]", "announce_peer", _) if must_announce => continue,
+            ("[listen]", "[listen]", _) if must_announce => format!("{line}\nannounce_peer = true"),
             ("[listen]", ..) => replace_ip(line, old, new),
             ("[[cluster.members]]", "peer" | "http", Some((address, ip))) => {
                 line.replace(address, &with_host(address, ip))
@@ -221,6 +236,41 @@ fn moved_config(text: &str, old: IpAddr, new: IpAddr, moved: &[(String, IpAddr)]
         result.push('\n');
     }
     result
+}
+
+/// Removes the lines of `settings` from `text`.
+fn without_settings(text: &str, settings: &str) -> String {
+    let is_kept = |line: &&str| !settings.lines().any(|setting| setting == line.trim());
+    text.split_inclusive('\n').filter(is_kept).collect()
+}
+
+/// Adds the lines of `settings` to the section `[listen]`, except for keys that it has.
+fn with_listen_settings(text: &str, settings: &str) -> String {
+    use crate::manager_config::key;
+
+    let is_missing = |setting: &&str| !text.lines().any(|line| key(line) == key(setting));
+    let missing = String::from_iter(settings.split_inclusive('\n').filter(is_missing));
+
+    let mut result = String::new();
+    for line in text.split_inclusive('\n') {
+        result += line;
+        if key(line) == "[listen]" {
+            result += &missing;
+        }
+    }
+    result
+}
+
+/// Replaces, adds or removes `--advertise` in the worker's flags.
+fn with_advertise_flag(flags: &str, before: &Record, after: &Record) -> String {
+    let quoted = |record: &Record| record.advertise_flag().map(|flag| format!(" '{flag}'"));
+    let mut flags = flags.to_owned();
+    for known in [before, after].into_iter().filter_map(quoted) {
+        flags = flags.replace(&known, "");
+    }
+
+    let new = quoted(after).unwrap_or_default();
+    flags.replacen(" '--join=", &format!("{new} '--join="), 1)
 }
 
 /// Replaces the value of `--join` in the worker's flags.
@@ -233,7 +283,7 @@ fn with_endpoints(flags: &str, endpoints: &[String]) -> String {
 }
 
 /// `host:port` with another host.
-fn with_host(address: &str, ip: IpAddr) -> String {
+pub(super) fn with_host(address: &str, ip: IpAddr) -> String {
     let port = address
         .rsplit(':')
         .next()
@@ -281,8 +331,25 @@ mod tests {
         let moved = [("m2".to_owned(), ip(one))];
         let after = config("announce_peer = true\n", two, one);
         for before in [config("", one, two), after.clone()] {
-            assert_eq!(moved_config(&before, ip(one), ip(two), &moved), after);
+            assert_eq!(
+                moved_config(&before, (ip(one), ip(two)), true, &moved),
+                after
+            );
         }
+    }
+
+    #[test]
+    fn a_machine_can_move_behind_nat_and_back() {
+        let plain = "[listen] # mine\npeer = \"10.0.0.1:8101\"\n";
+        let settings = "advertise_peer = \"198.51.100.1:8101\"\n";
+        let translated = with_listen_settings(plain, settings);
+
+        assert_eq!(
+            translated,
+            plain.replace("mine\n", &format!("mine\n{settings}"))
+        );
+        assert_eq!(with_listen_settings(&translated, settings), translated);
+        assert_eq!(without_settings(&translated, settings), plain);
     }
 
     #[test]

@@ -58,7 +58,10 @@ impl ControlGroup for BrokerControl {
     }
 
     fn status(&self) -> Status {
+        let cluster = self.handle.cluster();
         let status = self.status.borrow();
+        let unfit = status.members.iter();
+        let unfit = unfit.filter(|known| cluster.fleet.is_unfit_to_lead(&known.member.name));
         let members = status.members.iter().map(|known| NodeId(known.member.id));
         let roles = status.members.iter().map(|known| known.role);
         Status {
@@ -74,6 +77,7 @@ impl ControlGroup for BrokerControl {
                 .filter(|id| status.is_connected(*id))
                 .collect(),
             members: members.collect(),
+            unfit: unfit.map(|known| NodeId(known.member.id)).collect(),
         }
     }
 

@@ -317,6 +317,7 @@ pub async fn start_with_remote(
         handle.clone(),
         vault,
         tls,
+        http_address.clone(),
     ));
     let (exit_sender, ended) = oneshot::channel();
     consensus.detach(async move {

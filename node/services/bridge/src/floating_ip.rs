@@ -4,6 +4,7 @@
 //! as a source address, and a worker can tell it from one that the operator has configured.
 
 use crate::handover_rules as rules;
+use crate::hooks::Hook;
 use crate::host::Host;
 use crate::neighbours::{Interfaces, Link};
 use crate::supervisor::Supervisor;
@@ -12,15 +13,14 @@ use ipnet::IpNet;
 use rt::Clock;
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
-use std::os::unix::fs::MetadataExt;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Mutex;
 use std::time::Duration;
-use worker::floating_ip::{Addresses, LIFETIME, Outcome};
+use worker::floating_ip::{Addresses, LIFETIME, Nat, Outcome};
 use worker_protocol::floating_ip::{FloatingIp, FloatingIpPhase};
 
-/// API callers only choose among the programs that root has installed here.
-const HOOKS: &str = "/etc/seaworthy/floating-ip.d";
+/// An address for documents (RFC 5737), to which only the default route leads.
+const ELSEWHERE: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1));
 const PROBES: usize = 5;
 const PROBE_WAIT: Duration = Duration::from_millis(90);
 
@@ -28,6 +28,7 @@ pub(crate) struct KernelAddresses {
     pub(crate) clock: Clock,
     pub(crate) host: Host,
     pub(crate) proxy: Supervisor,
+    pub(crate) nat: Nat,
     /// By this process.
     pub(crate) added: Mutex<BTreeSet<IpAddr>>,
     /// Those that this process has paused, and perhaps hidden.
@@ -65,13 +66,16 @@ impl KernelAddresses {
         }
     }
 
-    async fn hook_path(&self, name: &str) -> Result<String, String> {
-        service::check::name("the hook's name", name)?;
-        let path = format!("{HOOKS}/{name}");
-        let file = path.clone();
-        let checked = self.host.on_thread(move || check_hook(&file)).await;
-        checked.map_err(|error| format!("cannot use the hook {path}: {error}"))?;
-        Ok(path)
+    /// Whether the operator has configured `address` on this machine.
+    async fn is_configured(&self, address: IpAddr) -> Result<bool, String> {
+        let is_present = Interfaces::read()?.owner(address).is_some();
+        Ok(is_present && !self.is_floating(address).await?)
+    }
+
+    /// The address to which a hook points a DNS name.
+    fn public_address(&self, ip: &FloatingIp) -> Result<IpAddr, String> {
+        let own = self.own_address(ip).ok_or("it has no default route")?;
+        Ok(self.nat.outside(own))
     }
 }
 
@@ -81,9 +85,13 @@ impl Addresses for KernelAddresses {
             if !rustix::process::geteuid().is_root() {
                 return Err("its worker does not run as root".to_owned());
             }
-            self.proxy.check_serves(ip.address)?;
+            let served = match ip.dns_name {
+                Some(_) => self.public_address(ip)?,
+                None => ip.address,
+            };
+            self.proxy.check_serves(served)?;
             match &ip.hook {
-                Some(name) => drop(self.hook_path(name).await?),
+                Some(name) => drop(Hook::find(&self.host, name, ip).await?),
                 None => drop(link(ip.address)?),
             }
             // With a hook there is no probe, because a cloud responds for every address.
@@ -94,12 +102,28 @@ impl Addresses for KernelAddresses {
                     return Err("the address is that of its router".to_owned());
                 }
             }
-            let is_present = Interfaces::read()?.owner(ip.address).is_some();
-            if is_present && !self.is_floating(ip.address).await? {
+            // Some providers tell their users to configure a floating IP on all servers.
+            let is_secondary = ip.hook.is_some() && self.own_address(ip) != Some(ip.address);
+            if !is_secondary && self.is_configured(ip.address).await? {
                 return Err("the address is part of its own network configuration".to_owned());
             }
             Ok(())
         })
+    }
+
+    fn own_address(&self, ip: &FloatingIp) -> Option<IpAddr> {
+        // The holder routes the address itself to its loopback interface, so this asks for the
+        // route to its neighbour. That may be a floating IP, too.
+        let neighbour = match ip.address {
+            _ if ip.dns_name.is_some() => ELSEWHERE,
+            IpAddr::V4(address) => IpAddr::V4((address.to_bits() ^ 1).into()),
+            IpAddr::V6(address) => IpAddr::V6((address.to_bits() ^ 1).into()),
+        };
+        let own = match &ip.hook {
+            Some(_) => rt::real::source_address(neighbour)?,
+            None => link(ip.address).ok()?.own_address,
+        };
+        (!lock(&self.added).contains(&own)).then_some(own)
     }
 
     fn probe<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, bool> {
@@ -111,11 +135,15 @@ impl Addresses for KernelAddresses {
 
     fn add<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()> {
         Box::pin(async move {
+            if ip.dns_name.is_some() {
+                return Ok(());
+            }
             let is_back = lock(&self.leaving).contains(&ip.address);
             if is_back {
                 self.remove_rules(ip.address).await;
             }
             let device = match ip.hook {
+                Some(_) if self.is_configured(ip.address).await? => return Ok(()),
                 Some(_) => "lo".to_owned(),
                 None => link(ip.address)?.name,
             };
@@ -138,12 +166,15 @@ impl Addresses for KernelAddresses {
     fn announce<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()> {
         Box::pin(async move {
             if let Some(name) = &ip.hook {
-                let path = self.hook_path(name).await?;
-                let line = format!("{path} {}", ip.address);
+                let mut arguments = vec![ip.host()];
+                if ip.dns_name.is_some() {
+                    arguments.push(self.public_address(ip)?.to_string());
+                }
+                let hook = Hook::find(&self.host, name, ip).await?;
                 // Its output may contain credentials, so it stays on this machine.
-                return self.host.run(&line, "").await.map(drop).map_err(|why| {
-                    tracing::warn!("{why}");
-                    format!("the hook {path} has failed: see the worker's log")
+                return hook.run(&self.host, &arguments).await.map_err(|why| {
+                    tracing::warn!("the hook {name} has failed: {why}");
+                    format!("the hook {name} has failed: see the worker's log")
                 });
             }
             let link = link(ip.address)?;
@@ -154,8 +185,14 @@ impl Addresses for KernelAddresses {
     }
 
     fn pause<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()> {
-        lock(&self.leaving).insert(ip.address);
-        Box::pin(async move { self.host.nft(&rules::pause(ip.address)).await })
+        Box::pin(async move {
+            // Clients keep the old address of a name for a while, and it keeps working.
+            if ip.dns_name.is_some() {
+                return Ok(());
+            }
+            lock(&self.leaving).insert(ip.address);
+            self.host.nft(&rules::pause(ip.address)).await
+        })
     }
 
     fn forward<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()> {
@@ -210,18 +247,4 @@ fn link(address: IpAddr) -> Result<Link, String> {
 
 fn cannot_send(error: io::Error) -> String {
     format!("cannot send on its subnet, which needs CAP_NET_RAW: {error}")
-}
-
-#[expect(clippy::disallowed_methods, reason = "on an I/O thread")]
-fn check_hook(file: &str) -> io::Result<()> {
-    for path in std::path::Path::new(file).ancestors() {
-        let metadata = std::fs::metadata(path)?;
-        if metadata.uid() != 0 || metadata.mode() & 0o122 != 0o100 {
-            let path = path.display();
-            return Err(io::Error::other(format!(
-                "{path} must be executable, and writable only by root"
-            )));
-        }
-    }
-    Ok(())
 }

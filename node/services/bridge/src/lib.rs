@@ -39,6 +39,7 @@ mod forwarder;
 mod gateway;
 mod handover_rules;
 mod handshake;
+mod hooks;
 mod host;
 mod host_ports;
 mod names;

@@ -27,6 +27,8 @@ pub(crate) struct Interfaces(Vec<InterfaceAddress>);
 /// The interface on the subnet of `address`.
 pub(crate) struct Link {
     pub(crate) name: String,
+    /// The address of this machine on that subnet.
+    pub(crate) own_address: IpAddr,
     address: IpAddr,
     hardware: LinkAddr,
     /// Linux responds to ARP on all its interfaces, so it may hear itself.
@@ -62,6 +64,7 @@ impl Interfaces {
         let mut named = self.0.iter().filter(|entry| entry.interface_name == name);
         Some(Link {
             name: name.to_owned(),
+            own_address: ip(found.address)?,
             address,
             hardware: named.find_map(hardware)?,
             own_macs: self

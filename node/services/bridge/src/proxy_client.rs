@@ -25,6 +25,9 @@ use tokio::net::UnixStream;
 /// A proxy that does not respond for this time is killed. That ends its connections, so a busy
 /// machine must not be enough.
 const RESPONSE_MAX: Duration = Duration::from_secs(30);
+/// It is killed sooner if it is not even busy: at so many checks in a row, it is stopped or asleep.
+const IDLE_CHECKS_MAX: u32 = 8;
+const IDLE_CHECK_PAUSE: Duration = Duration::from_millis(500);
 /// Pause between two checks whether an adopted proxy has ended.
 const REAP_PAUSE: Duration = Duration::from_secs(1);
 
@@ -178,7 +181,13 @@ impl ProxyClient {
             self.channel.send(request, socket).await?;
             self.channel.receive().await
         };
-        let received = self.clock.timeout(RESPONSE_MAX, exchange).await;
+        // Other requests may wait for something, such as a command of the host.
+        let may_sleep = !matches!(request, Request::Ping {} | Request::Traffic {});
+        let received = tokio::select! {
+            biased; // A response proves that it does not hang.
+            received = self.clock.timeout(RESPONSE_MAX, exchange) => received,
+            () = until_hung(&self.clock, self.pid, may_sleep) => Ok(Err(invalid("it hangs"))),
+        };
         Ok(self.check(received)?.0)
     }
 
@@ -195,6 +204,28 @@ impl ProxyClient {
         }
         error
     }
+}
+
+/// Completes when no thread of the process has worked, or waited for a CPU or a disk, for a while.
+async fn until_hung(clock: &Clock, pid: i32, may_sleep: bool) {
+    let mut idle_checks = 0;
+    while idle_checks < IDLE_CHECKS_MAX {
+        clock.sleep(IDLE_CHECK_PAUSE).await;
+        let is_idle = |state: &char| matches!(state, 'T' | 't') || *state == 'S' && !may_sleep;
+        let states = thread_states(pid);
+        let is_hung = !states.is_empty() && states.iter().all(is_idle);
+        idle_checks = if is_hung { idle_checks + 1 } else { 0 };
+    }
+}
+
+/// The letters of `ps`. Empty for a process that this one cannot see.
+fn thread_states(pid: i32) -> Vec<char> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
+    let states = threads.into_iter().flatten().filter_map(|thread| {
+        let stat = std::fs::read_to_string(thread.ok()?.path().join("stat")).ok()?;
+        stat.rsplit_once(") ")?.1.chars().next()
+    });
+    states.collect()
 }
 
 /// Awaits a proxy that this process has started before it restarted in place, and which would stay

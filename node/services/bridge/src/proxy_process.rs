@@ -519,8 +519,10 @@ impl NetDriver for GivenSockets {
             while !lock(&this.sockets).contains_key(&name) {
                 this.changed.changed().await.map_err(io::Error::other)?;
             }
-            let listener = sockets::use_tcp(&lock(&this.sockets), &name)?;
-            Ok(Box::new(listener) as Box<dyn Listener>)
+            Ok(Box::new(GivenListener {
+                socket: sockets::use_tcp(&lock(&this.sockets), &name)?,
+                last_was_container: false,
+            }) as Box<dyn Listener>)
         })
     }
 
@@ -529,10 +531,16 @@ impl NetDriver for GivenSockets {
     }
 }
 
-impl Listener for InUse<TcpListener> {
+struct GivenListener {
+    socket: InUse<TcpListener>,
+    last_was_container: bool,
+}
+
+impl Listener for GivenListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Stream, String)>> {
         Box::pin(async move {
-            let (stream, from) = TcpListener::accept(self).await?;
+            let (stream, from) = TcpListener::accept(&self.socket).await?;
+            self.last_was_container = real::container_mark::is_from_container(&stream);
             stream.set_nodelay(true)?;
             // A dual-stack socket reports IPv4 clients as `::ffff:a.b.c.d`.
             let from = SocketAddr::new(from.ip().to_canonical(), from.port());
@@ -540,8 +548,12 @@ impl Listener for InUse<TcpListener> {
         })
     }
 
+    fn last_was_container(&self) -> bool {
+        self.last_was_container
+    }
+
     fn local_address(&self) -> String {
-        let address = self.local_addr();
+        let address = self.socket.local_addr();
         address.map(|own| own.to_string()).unwrap_or_default()
     }
 }

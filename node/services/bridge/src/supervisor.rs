@@ -30,7 +30,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use worker::ProxyHandle;
-use worker::floating_ip::Addresses;
+use worker::floating_ip::{Addresses, Nat};
 
 /// Pause between two checks of the proxy, and between attempts to bind a port that is in use.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
@@ -265,14 +265,20 @@ impl ProxyHandle for Supervisor {
         });
     }
 
-    fn addresses(&self, env: &Env) -> Option<Arc<dyn Addresses>> {
+    fn addresses(&self, env: &Env, nat: Nat) -> Option<Arc<dyn Addresses>> {
         Some(Arc::new(KernelAddresses {
             clock: env.clock.clone(),
             host: Host::new(env, &self.0.options.dir),
             proxy: self.clone(),
+            nat,
             added: Mutex::default(),
             leaving: Mutex::default(),
         }))
+    }
+
+    fn listens_on(&self, host: &str, port: u16) -> bool {
+        let state = lock(&self.0.state);
+        state.setup.ports.contains(&format!("{host}:{port}"))
     }
 
     fn problems(&self) -> Vec<String> {
@@ -490,7 +496,7 @@ impl Loop {
                 ports.insert(address);
             }
         }
-        unbound.retain(|_, problem| !table.is_only_for_redirects(problem.port));
+        unbound.retain(|_, problem| !table.is_optional_port(problem.port));
         for (port, to) in relay::published(table) {
             let service = &table.services[&to.service];
             let host = service.publish_host(port, host);

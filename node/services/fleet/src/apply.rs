@@ -9,7 +9,9 @@
 
 mod acme;
 mod breakers;
+mod calendar;
 mod events;
+mod fitness;
 mod floating_ips;
 mod history;
 mod invariants;
@@ -40,6 +42,7 @@ use base::types::{ServiceId, TaskId, WorkerId};
 use scheduler::model::Service;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use worker_protocol::floating_ip::FloatingIp;
 
 /// With debug assertions, the effect of the command in one entry of so many is checked.
 const CHECK_INTERVAL: u64 = 4;
@@ -84,8 +87,14 @@ impl Fleet {
                 is_category,
                 is_enabled,
             } => self.switch_feature(name, *is_category, *is_enabled, at),
-            Command::FloatingIpAdd { address, hook } => {
-                self.add_floating_ip(*address, hook.as_deref(), at)
+            Command::FloatingIpAdd {
+                address,
+                hook,
+                dns_name,
+            } => {
+                let mut ip = FloatingIp::new(*address, hook.clone());
+                ip.dns_name.clone_from(dns_name);
+                self.add_floating_ip(ip, at)
             }
             Command::FloatingIpRemove { address } => self.remove_floating_ip(*address, at),
             Command::ServiceRemove { name, condition } => self.remove_service(name, *condition, at),
@@ -123,6 +132,22 @@ impl Fleet {
                 worker,
                 cannot_save,
             } => Ok(self.set_disk(*worker, *cannot_save, at)),
+            Command::ClockOffset { term, .. } if *term != at.term => Ok(CommandResult::Nothing),
+            Command::ClockOffset { ahead_ms, .. } => {
+                Ok(self.set_clock_offset(*ahead_ms, access, at))
+            }
+            Command::ProbeResults { term, .. } if *term != at.term => Ok(CommandResult::Nothing),
+            Command::ProbeResults {
+                workers, addresses, ..
+            } => {
+                for change in workers {
+                    self.set_fitness(change, at);
+                }
+                for probe in addresses {
+                    self.record_address_probe(probe, at);
+                }
+                Ok(CommandResult::Nothing)
+            }
             Command::WorkerSet {
                 name,
                 availability,

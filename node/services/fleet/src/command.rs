@@ -101,6 +101,8 @@ pub enum Command {
     FloatingIpAdd {
         address: IpAddr,
         hook: Option<String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        dns_name: Option<String>,
     },
     /// Removes a floating IP. Its holder releases it.
     FloatingIpRemove { address: IpAddr },
@@ -168,6 +170,14 @@ pub enum Command {
     },
     /// Records whether a worker can write its state. Ignored if the worker is gone.
     WorkerDisk { worker: WorkerId, cannot_save: bool },
+    /// Records how far log time is ahead of the leader's wall clock. Ignored if `term` is over.
+    ClockOffset { term: Term, ahead_ms: u64 },
+    /// Records the results of probes between machines. Ignored if `term` is over.
+    ProbeResults {
+        term: Term,
+        workers: Vec<FitnessChange>,
+        addresses: Vec<AddressProbe>,
+    },
     /// Sets the availability and labels of a worker.
     WorkerSet {
         name: String,
@@ -317,6 +327,28 @@ enum OnlyServiceCreate {
     ServiceCreate,
 }
 
+/// What the leader has found out about the machine of a worker.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FitnessChange {
+    pub worker: WorkerId,
+    /// See [`crate::WorkerDetails::probe_port`].
+    pub probe_port: Option<u16>,
+    pub fitness: cluster_types::fitness::Fitness,
+    /// See [`scheduler::model::Worker::host_paths`]. None: they have not changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_paths: Option<BTreeMap<String, bool>>,
+}
+
+/// Whether a floating IP reaches its holder. Ignored if the address has another generation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddressProbe {
+    pub address: IpAddr,
+    pub generation: u64,
+    pub is_reached: bool,
+    /// Whether the holder must announce it, or run its hook, again.
+    pub must_reclaim: bool,
+}
+
 impl Command {
     /// Whether a leader accepts it below its low-water mark. Failovers, rollbacks and deletions
     /// must go on, and add little: the history of tasks and versions is bounded.
@@ -338,6 +370,8 @@ impl Command {
                 | Command::WorkerReports { .. }
                 | Command::WorkerStatus { .. }
                 | Command::WorkerDisk { .. }
+                | Command::ClockOffset { .. }
+                | Command::ProbeResults { .. }
                 | Command::WorkerReachability { .. }
                 | Command::WorkerSet { .. }
                 | Command::WorkerRemove { .. }

@@ -106,6 +106,16 @@ fn describe_task(fleet: &Fleet, service: &Service, task: &Task) -> String {
             "but the task is kept until it is down"
         };
         text += &format!("; {node} is unreachable, {outcome}");
+    } else if let Some(fault) = worker.and_then(|worker| worker.fitness.tasks)
+        && task.state.is_on_worker()
+        && worker.is_some_and(|worker| !worker.is_gone())
+    {
+        let outcome = if task.is_lost() {
+            "so the task is replaced"
+        } else {
+            "but the task has no better place"
+        };
+        text += &format!("; {node} is unfit ({fault}), {outcome}");
     } else if task.is_lost() && fleet.view.has_lost_storage(task) {
         text += &format!("; the storage of {node} has failed, so the task is replaced");
     } else if task.is_lost() && task.is_single_writer() && !task.needs_lease {

@@ -117,6 +117,9 @@ pub struct TaskDetails {
 /// Status of a worker that the scheduler does not need.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerDetails {
+    /// The port on which its proxy answers the probes of other machines. None: it is not probed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe_port: Option<u16>,
     /// HTTP address (`host:port`) at which managers read the logs of its tasks.
     pub address: String,
     /// Incarnation of its data directory.

@@ -48,6 +48,7 @@ pub enum Key {
     Removed(WorkerId),
     FloatingIp(IpAddr),
     Balancer,
+    Calendar,
     Switches,
     AcmeAccount,
     AcmeHost(String),
@@ -127,6 +128,7 @@ impl Fleet {
                 let StoredBalancer(balancer) = record.read()?;
                 self.balancer = Some(Arc::new(balancer));
             }
+            (SWITCHES, 2) => self.view.calendar = Arc::new(record.read()?),
             (FLOATING_IP, _) => {
                 let ip: FloatingIp = record.read()?;
                 self.floating_ips.insert(ip.address, ip);
@@ -198,6 +200,7 @@ impl Fleet {
                     key(SWITCHES, &[], b"b"),
                     self.balancer.as_deref().map(write),
                 ),
+                Key::Calendar => (key(SWITCHES, &[], b"ca"), Some(write(&*self.view.calendar))),
                 Key::FloatingIp(address) => (
                     key(FLOATING_IP, &[], address.to_string().as_bytes()),
                     self.floating_ips.get(address).map(write),

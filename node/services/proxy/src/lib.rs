@@ -31,7 +31,8 @@
 //!
 //! [`forwarding`] decides which names bypass the proxy.
 //!
-//! `balancer` and [`proxy_protocol`] serve an external load balancer.
+//! `balancer` and [`proxy_protocol`] serve an external load balancer. [`machine_probe`] answers the
+//! probes of other machines.
 //!
 //! `measured` follows each call for [`outcomes`]: whether the policy of its service lets it in, its
 //! latency, and the error budget, with `sliding`.
@@ -59,6 +60,7 @@ mod http_headers;
 mod http_routes;
 pub mod links;
 mod listener;
+pub mod machine_probe;
 mod measured;
 mod metered;
 pub mod outcomes;

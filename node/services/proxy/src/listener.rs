@@ -4,6 +4,7 @@ use crate::addresses::{Addresses, client_of};
 use crate::admission::Admission;
 use crate::callers::{Caller, Callers};
 use crate::links::Links;
+use crate::machine_probe::{self, Greeting};
 use crate::measured::Measured;
 use crate::outcomes::Outcomes;
 use crate::pool::{Pool, Target};
@@ -43,6 +44,13 @@ const NAMED_IDLE_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// In [`Stage::Closing`], the time after which a connection without a request is closed. Closing
 /// it at once could cross the next request of a busy client. A floating IP moves soon after.
 pub(crate) const CLOSING_IDLE_MAX: Duration = Duration::from_millis(400);
+
+/// Connections to the probe port. They have a limit of their own, which no client can use up.
+const PROBES_MAX: usize = 256;
+/// Published ports that it offers for probes.
+const PROBED_PORTS_MAX: usize = 8;
+/// Time for one probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Limits of the proxy.
 #[derive(Clone, Debug)]
@@ -197,6 +205,8 @@ pub struct Proxy {
     clients: Addresses,
     callers: Addresses,
     problems: Problems,
+    /// The addresses on which it listens now, each with what it does there.
+    listening: Arc<Mutex<BTreeMap<Address, watch::Receiver<Frontend>>>>,
     services: Services,
     pub(crate) idle_upstreams: IdleUpstreams,
     /// Cancelled when no more tables follow.
@@ -232,6 +242,7 @@ impl Proxy {
             callers: Addresses::default(),
             limits,
             problems: Arc::default(),
+            listening: Arc::default(),
             services: Arc::default(),
             idle_upstreams: IdleUpstreams::default(),
             draining: CancellationToken::new(),
@@ -293,6 +304,10 @@ impl Proxy {
             .chain(&table.problems)
             .cloned()
             .collect()
+    }
+
+    pub fn listens_on(&self, host: &str, port: u16) -> bool {
+        lock(&self.listening).contains_key(&(host.to_owned(), port))
     }
 
     /// The table that is in effect.
@@ -398,8 +413,14 @@ impl Proxy {
         self.is_closing
             .send_if_modified(|was| std::mem::replace(was, is_closing) != is_closing);
         let wanted = table.frontends(&self.host);
-        ports.retain(|port, _| wanted.contains_key(port));
+        ports.retain(|address, port| {
+            // The probe port has a listener of another kind.
+            let is_for_probes = *port.frontend.borrow() == Frontend::Probes;
+            let frontend = wanted.get(address);
+            frontend.is_some_and(|it| (*it == Frontend::Probes) == is_for_probes)
+        });
         lock(&self.problems).retain(|port, _| wanted.contains_key(port));
+        lock(&self.listening).retain(|address, _| ports.contains_key(address));
         for (address, frontend) in wanted {
             match ports.get(&address) {
                 Some(known) => drop(known.frontend.send_replace(frontend)),
@@ -427,14 +448,16 @@ impl Proxy {
     }
 
     async fn serve(self, address: Address, frontends: watch::Receiver<Frontend>) {
-        let is_for_tasks = matches!(*frontends.borrow(), Frontend::Named(..));
-        let permits = Arc::clone(if is_for_tasks {
-            &self.task_permits
-        } else {
-            &self.permits
-        });
-        let mut listener =
-            LimitedListener::new(self.listen(&address).await, permits, self.clock.clone());
+        let listener = self.listen(&address).await;
+        lock(&self.listening).insert(address.clone(), frontends.clone());
+
+        let first = frontends.borrow().clone();
+        let permits = match first {
+            Frontend::Probes => return self.serve_probes(listener).await,
+            Frontend::Named(..) => Arc::clone(&self.task_permits),
+            _ => Arc::clone(&self.permits),
+        };
+        let mut listener = LimitedListener::new(listener, permits, self.clock.clone());
         loop {
             match listener.accept().await {
                 Ok(accepted) => {
@@ -446,8 +469,70 @@ impl Proxy {
         }
     }
 
+    /// Never waits for a free place, so that a flood cannot make the machine look unfit.
+    async fn serve_probes(&self, mut listener: Box<dyn Listener>) {
+        let permits = Arc::new(Semaphore::new(PROBES_MAX));
+        let probers = Addresses::default();
+        loop {
+            let Ok((stream, peer)) = listener.accept().await else {
+                self.clock.sleep(rt::serve::ACCEPT_PAUSE).await;
+                continue;
+            };
+            // A container has the address of its machine, and would use up that machine's share.
+            if listener.last_was_container() {
+                continue;
+            }
+
+            let count = client_of(&peer).map(|it| probers.add(it, permits.available_permits() / 2));
+            if let Ok(permit) = Arc::clone(&permits).try_acquire_owned()
+                && !matches!(count, Some(None))
+            {
+                self.answer_probe(stream, (permit, count));
+            }
+        }
+    }
+
+    /// Holds `place` until the probe has ended.
+    fn answer_probe(&self, stream: Stream, place: impl Send + 'static) {
+        let table = self.table();
+        let greeting = Greeting {
+            public_address: table.probe.as_ref().and_then(|it| it.public_address),
+            ports: self.ports_to_probe(),
+        };
+        let own = table.probe.as_ref().map(|it| it.identity);
+
+        let clock = self.clock.clone();
+        self.tasks.spawn_unfinished(async move {
+            let serving = machine_probe::serve(stream, own, greeting);
+            clock.timeout(PROBE_TIMEOUT, serving).await.ok(); // The prober judges the result.
+            drop(place);
+        });
+    }
+
+    /// The published ports that matter most: those of routes, then the lowest.
+    fn ports_to_probe(&self) -> Vec<u16> {
+        if self.permits.available_permits() == 0 {
+            return Vec::new();
+        }
+
+        let mut ports = Vec::new();
+        for ((host, port), frontend) in lock(&self.listening).iter() {
+            let frontend = frontend.borrow();
+            if *host == self.host && frontend.is_public() {
+                ports.push((matches!(*frontend, Frontend::Published(..)), *port));
+            }
+        }
+        ports.sort_unstable();
+        let first = ports.into_iter().take(PROBED_PORTS_MAX);
+        first.map(|(_, port)| port).collect()
+    }
+
     /// Starts to serve a connection, unless its client has too many.
     fn accept(&self, frontend: Frontend, port: u16, mut accepted: Accepted) {
+        if frontend.is_public() && machine_probe::is_probe(&accepted.peer) {
+            return self.answer_probe(accepted.stream, accepted.permit);
+        }
+
         let table = self.table();
         // Not from the header: a client of a load balancer may have the address of a container.
         let caller = table.caller_at(&accepted.peer);
@@ -507,6 +592,7 @@ impl Proxy {
                     .await
                     .ok();
             }
+            Frontend::Probes => unreachable!("`serve_probes` accepts these connections"),
             Frontend::Published(id, port) => {
                 if let Some(shared) = self.service(id) {
                     let (from, target) = (client_of(&accepted.peer), Target::any(port));
@@ -583,7 +669,7 @@ impl Proxy {
                 Err(error) => error,
             };
             let problem = format!("the published port {port} is unavailable here: {error}");
-            if self.table().is_only_for_redirects(*port) {
+            if self.table().is_optional_port(*port) {
                 lock(&self.problems).remove(key);
             } else if lock(&self.problems).insert(key.clone(), problem.clone())
                 != Some(problem.clone())

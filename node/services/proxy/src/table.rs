@@ -2,6 +2,7 @@
 
 use crate::callers::Caller;
 use crate::forwarding::Attempt;
+use crate::machine_probe::ProbeEndpoint;
 use crate::tls::Certificate;
 use crate::tunnel::Access;
 use base::types::{ServiceId, TaskId, WorkerId};
@@ -59,6 +60,9 @@ pub struct Table {
     /// Whether this machine needs port 80 for something else than redirects to HTTPS.
     #[serde(default)]
     pub is_http_port_taken: bool,
+    /// Where it answers the probes of other machines.
+    #[serde(default)]
+    pub probe: Option<ProbeEndpoint>,
 }
 
 /// The state of the worker that made a table. It matters to a proxy that outlives its worker.
@@ -98,6 +102,8 @@ pub struct Named {
 pub(crate) enum Frontend {
     /// Answers a load balancer's health checks.
     Health,
+    /// Answers the probes of other machines.
+    Probes,
     /// Forwards them to this target.
     Published(ServiceId, u16),
     /// An upstream of a task of this service.
@@ -353,8 +359,12 @@ impl Table {
         all.map(|(host, port)| format!("{host}:{port}")).collect()
     }
 
-    /// Whether `port` is open only for redirects to HTTPS. No service has claimed it then, so it is
-    /// no problem if another program has it.
+    /// Whether no service has claimed `port`, so that it is no problem if another program has it.
+    pub fn is_optional_port(&self, port: u16) -> bool {
+        self.is_only_for_redirects(port) || self.probe.as_ref().is_some_and(|it| it.port == port)
+    }
+
+    /// Whether `port` is open only for redirects to HTTPS.
     pub fn is_only_for_redirects(&self, port: u16) -> bool {
         let is_claimed = |service: &Service| {
             let routed = service.routes.iter().flat_map(Route::ports);
@@ -451,6 +461,12 @@ impl Table {
         }
         for (port, (caller, named)) in &self.upstreams {
             add("127.0.0.1", *port, Frontend::Named(*caller, named.clone()));
+        }
+        // A service that has just published the port comes first. The worker then chooses another.
+        if let Some(probe) = &self.probe
+            && all.keys().all(|(_, port)| *port != probe.port)
+        {
+            all.insert((probe.host.clone(), probe.port), Frontend::Probes);
         }
         all
     }

@@ -55,6 +55,10 @@ impl ClusterView {
         if !task.needs_lease && self.has_lost_storage(task) {
             return Some(Status::Down);
         }
+        // Whether it is given up is the decision of a plan: see `eviction`.
+        if task.lost_ms.is_some() && !worker.is_gone() && self.is_evictable(task) {
+            return Some(Status::Down);
+        }
         if worker.status != Status::Ready || worker.unreachable_ms.is_none() {
             return Some(worker.status);
         }

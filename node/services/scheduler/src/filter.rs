@@ -12,7 +12,7 @@ use base::types::{ServiceId, TaskId, WorkerId};
 use service::constraint::Constraint;
 use service::spec::{Amounts, Mode, Mount, Spec};
 use service::status::Availability;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Longest constraint in a reason, characters. An explanation has a reason for each worker.
@@ -86,6 +86,9 @@ pub enum Reason {
         worker: String,
         volume: String,
     },
+    /// A path or a device that other workers have.
+    #[error("{0} does not exist there")]
+    NoHostPath(String),
     /// A port is in use.
     #[error("port {port} is in use by task {by}")]
     Port {
@@ -143,6 +146,8 @@ pub struct Requirements<'a> {
     volumes: &'a [Mount],
     /// Paths of the worker in which other services may have left files.
     paths: Vec<&'a String>,
+    /// See [`Spec::host_paths`].
+    host_paths: BTreeSet<&'a String>,
     secrets: Vec<&'a String>,
     ports: Vec<u16>,
     container_ports: Vec<u16>,
@@ -182,6 +187,7 @@ impl<'a> Requirements<'a> {
             reservations: spec.resources.reservations,
             volumes: &spec.volumes,
             paths: binds.map(|bind| &bind.source).collect(),
+            host_paths: spec.host_paths(),
             secrets: spec.secret_names().collect(),
             ports: spec.machine_ports(),
             container_ports: spec.container_ports(),
@@ -243,6 +249,17 @@ impl<'a> Requirements<'a> {
         }
     }
 
+    /// A path that no worker has excludes none: the task then fails with the kernel's error.
+    fn has_host_paths(&self, view: &ClusterView, worker: &Worker) -> Result<(), Reason> {
+        for &path in &self.host_paths {
+            let has_it = |other: &Worker| other.host_paths.get(path) == Some(&true);
+            if worker.host_paths.get(path) == Some(&false) && view.workers.values().any(has_it) {
+                return Err(Reason::NoHostPath(path.clone()));
+            }
+        }
+        Ok(())
+    }
+
     /// Whether the worker has resources left for one more such task.
     pub fn has_capacity(
         &self,
@@ -251,6 +268,7 @@ impl<'a> Requirements<'a> {
         worker: &Worker,
     ) -> Result<(), Reason> {
         self.has_secrets(view)?;
+        self.has_host_paths(view, worker)?;
         for mount in self.volumes.iter().filter(|mount| !mount.per_replica) {
             self.volume_fits(mount, view, usage, worker)?;
         }

@@ -45,7 +45,8 @@ pub(super) fn check_round(view: &ClusterView, context: &LeaderContext, changes: 
                 check_creation(context, service, slot, version);
             }
             (Change::MarkLost { .. }, Some(task)) => {
-                assert!(matches!(status(task), None | Some(Status::Down)));
+                let is_gone = matches!(status(task), None | Some(Status::Down));
+                assert!(is_gone || view.is_evictable(task));
             }
             (Change::ClearLost { .. }, Some(task)) => assert_eq!(status(task), Some(Status::Ready)),
             // While its worker is a member, only the worker knows whether it runs.

@@ -125,6 +125,7 @@
 mod affinity;
 pub mod assignment_size;
 pub mod change;
+mod eviction;
 pub mod failover;
 pub mod filter;
 mod invariants;

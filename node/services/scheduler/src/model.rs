@@ -8,6 +8,8 @@ use super::lookup::{Services, Tasks};
 use super::replicas::{ReplicaSet, StorageNode};
 use base::map::PersistentMap;
 use base::types::{Epoch, Incarnation, ServiceId, TaskId, WorkerId};
+use cluster_types::calendar::Calendar;
+use cluster_types::fitness::Fitness;
 use serde::{Deserialize, Serialize};
 use service::spec::{Amounts, Mount, Spec, Standby};
 use service::status::{AdmittedShare, Availability, Phase, Readiness};
@@ -31,6 +33,7 @@ pub struct ClusterView {
     pub secrets: PersistentMap<String, u64>,
     pub sizes: AssignmentSizes,
     pub next_task: TaskId,
+    pub calendar: Arc<Calendar>,
     /// Whether another site is the primary. See [`ClusterView::runs`].
     pub is_suspended: bool,
     /// Whether this site follows the primary.
@@ -64,6 +67,12 @@ pub struct Worker {
     /// worker has this mark. It gets no tasks and no lease until its next heartbeat.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unreachable_ms: Option<u64>,
+    /// What the probes of other machines say about it.
+    #[serde(default, skip_serializing_if = "service::is_default")]
+    pub fitness: Fitness,
+    /// Whether the host paths of services exist on its machine. Others are unknown.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub host_paths: BTreeMap<String, bool>,
     /// Resources for tasks. Zero: none.
     pub capacity: Amounts,
     /// Set by operators.

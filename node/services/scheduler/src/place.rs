@@ -84,7 +84,7 @@ pub(super) fn best_move<'a>(
     let mut placer = Placer::new(view, context);
     let version = (service.id, service.current.template_version);
     let need = Requirements::for_placement(view, version, spec);
-    let suitable = view.workers.values();
+    let suitable = view.workers.values().filter(|worker| !worker.is_unfit());
     let suitable: Vec<&Worker> = suitable.filter(|w| need.is_eligible(w).is_ok()).collect();
     let mut places = SpreadDomains::new(view, &placer.usage, service.id, spec);
     if let Some(stack) = &spec.stack {
@@ -138,7 +138,8 @@ pub fn sole_worker(view: &ClusterView, service: &Service) -> Option<WorkerId> {
     let others = view
         .workers
         .values()
-        .filter(|worker| Some(worker.id) != second.worker && need.is_eligible(worker).is_ok());
+        .filter(|worker| Some(worker.id) != second.worker && !worker.is_unfit())
+        .filter(|worker| need.is_eligible(worker).is_ok());
     let can_move = others.take(EXAMINED_WORKERS_MAX).any(|worker| {
         let usage = ClusterUsage::of_workers(view, &context, [worker.id]);
         need.has_capacity(view, &usage, worker).is_ok()
@@ -159,6 +160,9 @@ struct Placer<'a> {
 
 /// Order of workers within a domain: copies, reserved share, tasks, id. Lower is better.
 type Score = (u32, u64, u32, WorkerId);
+
+/// Reasons to avoid a worker: it is unfit, or the service has failed there. Lower is better.
+type Penalty = (bool, bool);
 
 impl<'a> Placer<'a> {
     fn new(view: &'a ClusterView, context: &LeaderContext) -> Self {
@@ -247,6 +251,7 @@ impl<'a> Placer<'a> {
             // A volume stays for good, so its stack matters more than a quick start.
             let volume_rank = rank.filter(|_| need.has_volumes());
             (
+                worker.is_unfit(),
                 progress,
                 writer_ranks.get(&worker.id).copied(),
                 volume_rank,
@@ -269,10 +274,10 @@ impl<'a> Placer<'a> {
         tasks: &[&'a Task],
     ) {
         let mut places = SpreadDomains::new(self.view, &self.usage, service, spec);
-        let mut queues: BTreeMap<(bool, Vec<usize>), BTreeSet<Score>> = BTreeMap::new();
+        let mut queues: BTreeMap<(Penalty, Vec<usize>), BTreeSet<Score>> = BTreeMap::new();
         for worker in suitable {
-            let failed = self.usage.failed_recently(service, worker.id);
-            let queue = queues.entry((failed, places.path(worker.id).to_vec()));
+            let penalty = self.penalty(service, worker);
+            let queue = queues.entry((penalty, places.path(worker.id).to_vec()));
             queue.or_default().insert(self.score(service, worker));
         }
         for task in tasks {
@@ -280,8 +285,8 @@ impl<'a> Placer<'a> {
                 return;
             };
             self.assign(need, task, worker);
-            let failed = self.usage.failed_recently(service, worker.id);
-            let queue = queues.entry((failed, places.path(worker.id).to_vec()));
+            let penalty = self.penalty(service, worker);
+            let queue = queues.entry((penalty, places.path(worker.id).to_vec()));
             queue.or_default().insert(self.score(service, worker));
             places.change(worker.id, 1);
         }
@@ -293,7 +298,7 @@ impl<'a> Placer<'a> {
         &self,
         need: &Requirements<'_>,
         places: &SpreadDomains,
-        queues: &mut BTreeMap<(bool, Vec<usize>), BTreeSet<Score>>,
+        queues: &mut BTreeMap<(Penalty, Vec<usize>), BTreeSet<Score>>,
     ) -> Option<&'a Worker> {
         loop {
             let best = queues.iter().filter_map(|(key, queue)| {
@@ -330,6 +335,11 @@ impl<'a> Placer<'a> {
         }
         let copies = |worker| i64::from(self.usage.replica_count(service, worker));
         copies(from) - copies(to)
+    }
+
+    fn penalty(&self, service: ServiceId, worker: &Worker) -> Penalty {
+        let has_failed = self.usage.failed_recently(service, worker.id);
+        (worker.is_unfit(), has_failed)
     }
 
     fn score(&self, service: ServiceId, worker: &Worker) -> Score {

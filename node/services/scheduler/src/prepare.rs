@@ -343,7 +343,11 @@ fn needs_preparation(service: &Service, replacement: Replacement<'_>) -> bool {
 }
 
 /// Where each replacement would be placed if all old tasks of `batch` had ended.
-fn targets(view: &ClusterView, context: &LeaderContext, batch: &[Replacement<'_>]) -> Vec<Target> {
+pub(super) fn targets(
+    view: &ClusterView,
+    context: &LeaderContext,
+    batch: &[Replacement<'_>],
+) -> Vec<Target> {
     let (mut after, mut created) = (view.clone(), Vec::new());
     for &Replacement { old, version } in batch {
         assume_stopped(&mut after, old.id);

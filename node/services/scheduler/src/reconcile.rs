@@ -106,6 +106,7 @@ impl<'a> Round<'a> {
             self.check_task_worker(task, slot);
             self.check_writer(task);
             self.check_disk(task);
+            self.check_fitness(task, slot);
         }
         // A lost task can be deleted too. If its worker comes back with it, the task is no longer
         // among the worker's assignments, and the worker stops it.

@@ -107,6 +107,7 @@ impl Reconciler {
             || self.clock_stable_since_ms != context.clock_stable_since_ms
             || self.last_view.workers != view.workers
             || self.last_view.is_suspended != view.is_suspended
+            || self.last_view.calendar != view.calendar
             || self.last_view.is_standby != view.is_standby
             || self.last_view.volumes != view.volumes
             || self.last_view.replica_sets != view.replica_sets

@@ -35,7 +35,9 @@ impl<'a> Round<'a> {
                 .iter()
                 .map(|task| task.changed_ms.max(task.lost_ms.unwrap_or(0)));
             let after_ms = ends.fold(service.rollout.started_ms, u64::max);
-            let next_ms = schedule.next_ms(after_ms);
+            let calendar = &self.view.calendar;
+            let next_date_ms = schedule.next_ms(calendar.date_ms(after_ms));
+            let next_ms = next_date_ms.map(|date_ms| calendar.log_ms(date_ms));
             if !next_ms.is_some_and(|at_ms| self.is_due(at_ms)) {
                 continue;
             }

@@ -484,7 +484,7 @@ impl SimulatedCluster {
             let worker = task.worker.and_then(|worker| view.workers.get(&worker));
             worker.is_some_and(|worker| {
                 let drained = worker.availability == Availability::Drain;
-                !(worker.is_gone() || global && drained)
+                !(worker.is_gone() || view.is_evictable(task) || global && drained)
             })
         };
         let tasks = view.tasks.values().filter(|task| task.service == id);

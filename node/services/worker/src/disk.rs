@@ -29,6 +29,7 @@ use identity::{Credentials, credentials_file};
 use rt::IoThread;
 use rt::io_thread::Closed;
 use rt::net::BoxFuture;
+use rustix::io::Errno;
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -229,6 +230,16 @@ impl Disk {
                 result => result,
             }
         })
+    }
+
+    /// Whether the file system is read-only or returns I/O errors. Writes nothing, so a full disk
+    /// passes, and an idle one stays idle.
+    pub(crate) async fn has_failed(&self) -> bool {
+        let path = self.dir.join(NAME);
+        let opening = move || File::options().write(true).open(path).err();
+        let error = self.io_thread.run(opening).await.ok().flatten();
+        let code = error.as_ref().and_then(Errno::from_io_error);
+        matches!(code, Some(Errno::ROFS | Errno::IO))
     }
 
     /// Empty on a worker without an agent.

@@ -59,6 +59,11 @@ pub trait Executor: Send + Sync {
         Box::pin(async { Err(permanent_error("this worker has no container runtime")) })
     }
 
+    /// Whether the machine has this file, directory or device. None: unknown. It may block.
+    fn has_host_path(&self, _path: &str) -> Option<bool> {
+        None
+    }
+
     /// Checks the volumes and paths that a future task will mount. Another task may still be
     /// using them, so this must not write to their files.
     fn check_mounts(

@@ -117,6 +117,7 @@ pub mod image_peers;
 mod manager_client;
 pub mod mounts;
 pub mod network;
+mod probes;
 pub mod process;
 mod running;
 mod snapshot;

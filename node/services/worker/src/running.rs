@@ -20,6 +20,7 @@ use crate::manager_client::preparations::Preparer;
 use crate::manager_client::security::Security;
 use crate::mounts::{Mounter, Mounts};
 use crate::network::Networking;
+use crate::probes::{self, Probes};
 use crate::snapshot::Snapshots;
 use crate::snapshot::gate::Gate;
 use crate::snapshot::writers::Writers;
@@ -222,7 +223,7 @@ fn begin(
     opening: StartArgs,
 ) -> RunningWorker {
     let http_address = opening.listener.local_address();
-    let mut machine = config.machine;
+    let mut machine = config.machine.clone();
     if machine.address.is_empty() {
         machine.address.clone_from(&http_address);
     }
@@ -254,7 +255,7 @@ fn begin(
     let (catalog, known) = watch::channel(opening.catalog);
     let (serving, healthy) = watch::channel(traffic::Local::default());
     let (tables, followed) = watch::channel(Arc::default());
-    let host = config.publish_host;
+    let host = config.publish_host.clone();
     let limits = Limits {
         allows_loopback: is_loopback_address(&machine.address),
         ..Limits::default()
@@ -283,6 +284,7 @@ fn begin(
     };
     executor.use_image_peers(image_peers.clone());
     let relay = RelayServer::new(env, &tasks, followed.clone(), prober.is_allowed);
+    let is_allowed = prober.is_allowed;
     tasks.spawn(prober.run());
     let peers = Responder {
         catalog: known.clone(),
@@ -298,7 +300,21 @@ fn begin(
         proxy: Arc::clone(&proxy),
         reasons: watch::Sender::default(),
     };
-    let floating_ips = proxy.addresses(env).map(|addresses| FloatingIps {
+    let public_address = watch::Sender::default();
+    let sources = probes::Sources {
+        proxy: Arc::clone(&proxy),
+        catalog: known.clone(),
+        local: healthy.clone(),
+        public_address: public_address.subscribe(),
+        is_allowed,
+    };
+    let probes = Arc::new(Probes::new(env, &tasks, &config, sources));
+    tasks.spawn(Arc::clone(&probes).watch_disk(opening.disk.clone()));
+    let host_paths = Arc::clone(&probes.host_paths);
+    tasks.spawn(host_paths.watch(env.clone(), Arc::clone(&executor), known.clone()));
+    let addresses = proxy.addresses(env, crate::floating_ip::Nat::of(&config));
+    let floating_ips = addresses.map(|addresses| FloatingIps {
+        public_address,
         clock: env.clock.clone(),
         addresses,
         departure: departure.reasons.clone(),
@@ -324,10 +340,13 @@ fn begin(
     tasks.spawn(Arc::clone(&budgets).save_repeatedly());
     let certificates = Certificates::new(Arc::clone(&opening.pair));
     tasks.spawn(traffic::make_tables(
-        known.clone(),
-        healthy,
-        taken_out,
-        departure.reasons.subscribe(),
+        traffic::TableSources {
+            catalog: known.clone(),
+            local: healthy,
+            down: taken_out,
+            reasons: departure.reasons.subscribe(),
+            probe: probes.endpoint.subscribe(),
+        },
         certificates,
         config.reserved_ports.clone(),
         tables,
@@ -409,6 +428,7 @@ fn begin(
         security: opening.security.clone(),
         catalog,
         last_heartbeat,
+        probes,
     };
     let (ends, claim) = (gone.clone().drop_guard(), opening.claim);
     let round = agent::run(opening.saved, Timing::of(knobs), around, inputs);

@@ -64,6 +64,8 @@ pub struct Status {
     pub voter_count: usize,
     /// The members to which it is connected.
     pub connected: Vec<NodeId>,
+    /// The members whose machines clients cannot use.
+    pub unfit: Vec<NodeId>,
 }
 
 impl Status {

@@ -218,7 +218,10 @@ impl Reconciler {
             self.missing.clear();
         }
         let are_connected = streams.brokers.keys().all(|id| status.is_connected(*id));
-        if self.settled.skips(streams, are_connected) {
+        if self
+            .settled
+            .skips(streams, are_connected && status.unfit.is_empty())
+        {
             return Ok(CHECK_INTERVAL);
         }
         self.remove_groups(streams, me).await?;
@@ -517,23 +520,26 @@ impl Reconciler {
     /// Transfers partitions to the brokers that should lead them, if they are connected. So the
     /// load is spread again after a restart. The leader of the committed offsets stays where it is:
     /// each change interrupts the commits and transactions of all clients. A broker whose disk is
-    /// full refuses records, so it leads only if no other one can.
+    /// full or unfit is of no use to clients, so it leads only if no other one can.
     async fn return_leaderships(&mut self, streams: &Streams, status: &Status) -> Duration {
         let now = self.shared.clock.now();
         let mut pause = CHECK_INTERVAL;
-        let is_full = |node: &NodeId| streams.brokers.get(node).is_some_and(|it| it.is_full);
-        let must_leave = is_full(&status.id);
+        let is_unusable = |node: &NodeId| {
+            status.unfit.contains(node) || streams.brokers.get(node).is_some_and(|it| it.is_full)
+        };
+        let must_leave = is_unusable(&status.id);
+        let is_unfit = status.unfit.contains(&status.id);
         let delay = if must_leave {
             RETRY_PAUSE
         } else {
             RETURN_AFTER
         };
         for (group, partition) in streams.partitions.iter() {
-            let mut candidates = partition.replicas.iter().filter(|node| !is_full(node));
+            let mut candidates = partition.replicas.iter().filter(|node| !is_unusable(node));
             let first = candidates.find(|node| !must_leave || status.is_connected(**node));
             let first = first.copied().unwrap_or(status.id);
             let term = self.shared.leads(*group);
-            let term = term.filter(|_| partition.topic != OFFSETS);
+            let term = term.filter(|_| partition.topic != OFFSETS || is_unfit);
             let Some(term) = term.filter(|_| first != status.id && status.is_connected(first))
             else {
                 self.returns.remove(group);

@@ -42,6 +42,7 @@ struct CertificateKeeper {
     vault: Vault,
     /// Uses the certificate for connections.
     tls: Tls,
+    listen: String,
     current: Option<Issued>,
     /// Whether the data directory has the current certificate.
     is_saved: bool,
@@ -165,14 +166,16 @@ impl Issuer {
     }
 }
 
-/// Runs until the node's tasks are stopped.
-pub async fn run(handle: Handle, vault: Vault, tls: Tls) {
+/// Runs until the node's tasks are stopped. `listen` is the HTTP listen address, which clients
+/// behind the same NAT use instead of the advertised one.
+pub async fn run(handle: Handle, vault: Vault, tls: Tls, listen: String) {
     let clock = handle.clock().clone();
     let mut states = handle.subscribe_cluster();
     let mut keeper = CertificateKeeper {
         handle,
         vault,
         tls,
+        listen,
         current: None,
         is_saved: false,
         hosts: Vec::new(),
@@ -249,7 +252,7 @@ impl CertificateKeeper {
         let now_ms = self.handle.clock().wall_ms();
         let mut names = hosts(&own.name, &own.http);
         let broker = state.streams.brokers.get(&status.id);
-        let for_clients = client_hosts(broker, &own.etcd, &names);
+        let for_clients = client_hosts(broker, [&own.etcd, &self.listen], &names);
         names.extend(for_clients);
         let is_current = |issued: &Issued| {
             let certificate = issued.credentials.certificate();
@@ -354,12 +357,14 @@ pub fn hosts(name: &str, http: &str) -> Vec<Host> {
     names.iter().filter_map(|name| name.parse().ok()).collect()
 }
 
-/// The hosts of all listeners for Kafka and etcd, besides those that are `known`.
-fn client_hosts(broker: Option<&Broker>, etcd: &str, known: &[Host]) -> Vec<Host> {
+/// The hosts of all listeners for Kafka and of the `further` addresses, besides those that are
+/// `known`.
+fn client_hosts(broker: Option<&Broker>, further: [&str; 2], known: &[Host]) -> Vec<Host> {
     let listeners = broker.into_iter().flat_map(|broker| {
         std::iter::once(&broker.address).chain(broker.details.listeners.values())
     });
-    let addresses = listeners.map(String::as_str).chain([etcd]);
+    let addresses = listeners.map(String::as_str).chain(further);
+    let addresses = addresses.filter(|address| !matches!(host_of(address), "0.0.0.0" | "::"));
     let mut hosts = Vec::new();
     for host in addresses.filter_map(|address| host_of(address).parse().ok()) {
         if !known.contains(&host) && !hosts.contains(&host) {
@@ -399,8 +404,8 @@ mod tests {
             let listeners = &mut broker.details.listeners;
             listeners.insert(address.to_owned(), address.to_owned());
         }
-        let found = client_hosts(Some(&broker), "", &hosts("n1", "n1:8000"));
+        let found = client_hosts(Some(&broker), ["", "0.0.0.0:1"], &hosts("n1", "n1:8000"));
         assert_eq!(found, hosts("outside", "inside:1"));
-        assert_eq!(client_hosts(None, "keys:1", &[]), hosts("keys", ""));
+        assert_eq!(client_hosts(None, ["keys:1", ""], &[]), hosts("keys", ""));
     }
 }

@@ -2,6 +2,8 @@
 
 use super::{LeaderState, ReconcileTimer};
 use crate::jobs::{self, Job, PassResult};
+use base::feature_level::V0_3;
+use cluster_types::calendar::TOLERANCE_MS;
 use rt::Instant;
 use scheduler::LeaderContext;
 use scheduler::model::Limits;
@@ -11,6 +13,8 @@ use std::time::Duration;
 /// Replicas are rebuilt elsewhere after this many worker timeouts, by default ten minutes. A reboot
 /// must not cause a full copy.
 const REBUILD_AFTER_TIMEOUTS: u32 = 20;
+/// A frozen wall clock must neither fill the log nor keep plans from being made.
+const CLOCK_RECORD_PAUSE: Duration = Duration::from_secs(10);
 
 impl LeaderState {
     /// When the next pass is due, if any.
@@ -28,6 +32,24 @@ impl LeaderState {
             .wake_ms?
             .saturating_sub(self.time_ms(now));
         Some(not_before.max(now.plus(Duration::from_millis(left))))
+    }
+
+    /// Updates the calendar if the wall clock has left it.
+    pub(super) fn check_clock(&mut self, now: Instant) -> Option<Job> {
+        let wall_ms = self.context.clock.wall_ms();
+        let ahead_ms = self.time_ms(now).saturating_sub(wall_ms);
+        if ahead_ms.abs_diff(self.cluster.fleet.view.calendar.ahead_ms()) < TOLERANCE_MS
+            || self.in_flight.planning
+            || now < self.next_clock_record
+            || self.context.status.borrow().feature_level < V0_3
+        {
+            return None;
+        }
+
+        self.in_flight.planning = true;
+        self.next_clock_record = now.plus(CLOCK_RECORD_PAUSE);
+        let context = self.context.clone();
+        Some(jobs::record_clock_offset(context, self.term, ahead_ms))
     }
 
     /// Starts a reconciler pass.

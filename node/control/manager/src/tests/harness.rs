@@ -208,6 +208,7 @@ impl TestManager {
             reports: 0,
             authority: 0,
             cannot_save: false,
+            probes: Default::default(),
         })
     }
 

@@ -16,11 +16,14 @@ pub const ACCESS_MAX: usize = 1_000;
 const ACCESS_PREFIX: &str = "access.";
 
 /// Events that report what the cluster does by itself: whole kinds, or their beginnings.
-const NOT_AUDITED: [&str; 18] = [
+const NOT_AUDITED: [&str; 21] = [
+    "cluster.clock_changed",
     "task.",
     "node.down",
     "node.unreachable",
     "node.reachable",
+    "node.unfit",
+    "node.fit",
     "node.ready",
     "node.restarted",
     "node.shutdown",

@@ -72,7 +72,7 @@ impl ClusterState {
     ) -> CommandResult {
         for (number, entry) in (0..).zip(entries) {
             let event = Event {
-                time_ms: entry.time_ms,
+                time_ms: self.fleet.view.calendar.log_ms(entry.time_ms),
                 kind: entry.kind.clone(),
                 user: entry.user.clone(),
                 message: entry.message.clone(),

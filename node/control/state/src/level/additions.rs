@@ -61,6 +61,31 @@ pub const ADDITIONS: &[Addition] = &[
         usage: Usage::Spec(|spec| !spec.builtin_settings.is_default()),
     },
     Addition {
+        name: "fleet Command::ClockOffset",
+        level: V0_3,
+        usage: Usage::Cluster(|command| matches!(command, Fleet(FleetCommand::ClockOffset { .. }))),
+    },
+    Addition {
+        name: "fleet Command::FloatingIpAdd::dns_name",
+        level: V0_3,
+        usage: Usage::Cluster(|command| {
+            matches!(
+                command,
+                Fleet(FleetCommand::FloatingIpAdd {
+                    dns_name: Some(_),
+                    ..
+                })
+            )
+        }),
+    },
+    Addition {
+        name: "fleet Command::ProbeResults",
+        level: V0_3,
+        usage: Usage::Cluster(|command| {
+            matches!(command, Fleet(FleetCommand::ProbeResults { .. }))
+        }),
+    },
+    Addition {
         name: "fleet Command::QuotaSet",
         level: V0_3,
         usage: Usage::Cluster(|command| matches!(command, Fleet(FleetCommand::QuotaSet { .. }))),

@@ -41,7 +41,7 @@ use crate::{Clock, Env, IoThreads, Journal, Net, RecentLog, Rngs, Spawner};
 use base::types::NodeId;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -266,6 +266,21 @@ impl ClockDriver for OsClock {
     }
 }
 
+/// The address from which this machine would send to `target`. Sends nothing.
+pub fn source_address(target: IpAddr) -> Option<IpAddr> {
+    const DISCARD_PORT: u16 = 9;
+    let socket = std::net::UdpSocket::bind((unspecified_like(target), 0)).ok()?;
+    socket.connect((target, DISCARD_PORT)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+fn unspecified_like(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    }
+}
+
 /// TCP with `TCP_NODELAY`.
 #[derive(Default)]
 struct Tcp {
@@ -322,6 +337,30 @@ impl NetDriver for Tcp {
             let stream = connect_any(allowed, TcpStream::connect).await?;
             stream.set_nodelay(true)?;
             Ok(Box::new(stream) as Stream)
+        })
+    }
+
+    fn connect_from(&self, address: &str, port: u16) -> BoxFuture<'static, io::Result<Stream>> {
+        use tokio_os::net::TcpSocket;
+
+        let address = address.to_owned();
+        Box::pin(async move {
+            let unreachable = || io::Error::from(io::ErrorKind::HostUnreachable);
+            let found = lookup_host(address.as_str()).await;
+            let found = found.map_err(|_| unreachable())?;
+            let address = found
+                .min_by_key(SocketAddr::is_ipv6)
+                .ok_or_else(unreachable)?;
+
+            let socket = match address {
+                SocketAddr::V4(_) => TcpSocket::new_v4()?,
+                SocketAddr::V6(_) => TcpSocket::new_v6()?,
+            };
+            socket.set_reuseaddr(true)?;
+            socket.set_nodelay(true)?;
+            socket2::SockRef::from(&socket).set_linger(Some(Duration::ZERO))?;
+            socket.bind(SocketAddr::new(unspecified_like(address.ip()), port))?;
+            Ok(Box::new(socket.connect(address).await?) as Stream)
         })
     }
 }

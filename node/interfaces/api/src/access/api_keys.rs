@@ -14,6 +14,7 @@ use api_types::header::WriteHeader;
 use api_types::params::API_KEY;
 use base::error::{Code, Error};
 use base::sync::lock;
+use cluster_types::calendar::Calendar;
 use identity::api_key::{ApiKey, ApiKeyText};
 use identity::permissions::Permission;
 use identity::{Grant, Grants, MissingPermission, UserName};
@@ -191,7 +192,8 @@ fn generate(
 pub(crate) async fn list(call: ApiRequest) -> Result<ApiKeysAnswer, Error> {
     let (cluster, fresh) = call.cluster().await?;
     let keys = cluster.access.api_keys.iter();
-    let (keys, next_page) = page(&call, keys.map(|(id, key)| (id.clone(), key_info(key))))?;
+    let keys = keys.map(|(id, key)| (id.clone(), key_info(key, &cluster.fleet.view.calendar)));
+    let (keys, next_page) = page(&call, keys)?;
     Ok(ApiKeysAnswer {
         keys,
         next_page,
@@ -199,14 +201,15 @@ pub(crate) async fn list(call: ApiRequest) -> Result<ApiKeysAnswer, Error> {
     })
 }
 
-fn key_info(key: &ApiKey) -> ApiKeyInfo {
+fn key_info(key: &ApiKey, calendar: &Calendar) -> ApiKeyInfo {
+    let date_ms = |log_ms| calendar.date_ms(log_ms);
     ApiKeyInfo {
         id: key.id.clone(),
         user: key.user.to_string(),
         grants: key.grants.iter().map(ToString::to_string).collect(),
-        created_ms: key.created_ms,
-        expires_ms: key.expires_ms,
-        revoked_ms: key.revoked_ms,
+        created_ms: date_ms(key.created_ms),
+        expires_ms: key.expires_ms.map(date_ms),
+        revoked_ms: key.revoked_ms.map(date_ms),
         member: key.member,
     }
 }

@@ -33,13 +33,14 @@ pub(crate) async fn create(call: ApiRequest, body: TokenRequest) -> Result<Token
     let (done, place) = call
         .commit_for_result(Command::TokenCreate { hash, ttl_ms, role })
         .await?;
+    let cluster = call.api.handle.cluster();
     match done {
         CommandResult::Token { id, expires_ms } => Ok(TokenCreated {
             place,
             id,
             role,
             token,
-            expires_ms,
+            expires_ms: cluster.fleet.view.calendar.date_ms(expires_ms),
         }),
         other => Err(unexpected_outcome(&other)),
     }
@@ -60,10 +61,11 @@ fn generate_token(call: &ApiRequest) -> String {
 
 pub(crate) async fn list(call: ApiRequest) -> Result<TokensAnswer, Error> {
     let (cluster, fresh) = call.cluster().await?;
+    let calendar = &cluster.fleet.view.calendar;
     let tokens = cluster.access.tokens.iter().map(|(&id, token)| TokenInfo {
         id,
-        created_ms: token.created_ms,
-        expires_ms: token.expires_ms,
+        created_ms: calendar.date_ms(token.created_ms),
+        expires_ms: calendar.date_ms(token.expires_ms),
         role: token.role,
         used: token.used,
     });

@@ -327,7 +327,11 @@ pub(crate) fn of_cluster(
 ) -> Vec<HealthCondition> {
     let mut found = of_all_but_task_counts(api, cluster, silent);
     let (without_tasks, now) = (observed(api).without_tasks.clone(), api.clock.now());
-    let is_silent = |worker| silent.get(&worker).is_some_and(|time| *time >= DOWN_AFTER);
+    let is_silent = |id| {
+        let worker = cluster.fleet.view.workers.get(&id);
+        worker.is_some_and(|worker| worker.fitness.is_unreachable())
+            || silent.get(&id).is_some_and(|time| *time >= DOWN_AFTER)
+    };
     found.extend(cluster.fleet.view.services.values().filter_map(|service| {
         let since = without_tasks.get(&service.id).copied().unwrap_or(now);
         Standing::of(&cluster.fleet, service, &is_silent).condition(service, now.since(since))
@@ -357,6 +361,7 @@ fn of_all_but_task_counts(
         let name = &service.current.spec.name;
         found.push(Kind::ImageCopiesMissing.of(name, format!("service {name} has {copies}")));
     }
+    found.extend(crate::cluster::fitness::conditions(&cluster.fleet.view));
     found.extend(crate::traffic::floating_ips::conditions(&cluster.fleet));
     found.extend(crate::volumes::replicas::conditions(&cluster.fleet.view));
     found.extend(certificates::conditions(

@@ -8,11 +8,14 @@ use crate::cluster::conditions;
 use crate::cluster::conditions::READY_LAG_MAX;
 use crate::server::reply::{content_response, json_response};
 use crate::server::request::ApiRequest;
+use crate::services::logs::{self, Clusters};
+use crate::workers::nodes;
 use api_types::cluster::{
     Component, Components, HealthAnswer, HealthStatus, HttpStats, LiveAnswer, ProcessStats,
     ReadyAnswer, StatsAnswer, StoreStats, TimingSettings, WalStats,
 };
 use api_types::conditions::{HealthCondition, Severity, Subject, status_of};
+use api_types::params::NODE;
 use axum::response::Response;
 use base::error::{Code, Error};
 use base::sync::lock;
@@ -62,9 +65,23 @@ pub(crate) async fn live(call: ApiRequest) -> Result<LiveAnswer, Error> {
 }
 
 pub(crate) async fn metrics(call: ApiRequest) -> Result<Response, Error> {
-    let page = Bytes::from(metrics_text(&call.api));
+    Ok(metrics_response(metrics_text(&call.api).into()))
+}
+
+/// A worker cannot check API keys, so managers pass its page on.
+pub(crate) async fn worker_metrics(call: ApiRequest) -> Result<Response, Error> {
+    let (api, cluster) = (&call.api, call.api.handle.cluster());
+    let name = call.required(&NODE);
+    let worker = nodes::worker(&cluster.fleet, &api.handle.status(), &name)?.id;
+
+    let request = "/metrics".to_owned().into();
+    let page = logs::ask(api, &cluster.fleet, worker, request, Clusters::Own).await?;
+    Ok(metrics_response(page.body))
+}
+
+fn metrics_response(page: Bytes) -> Response {
     let kind = "text/plain; version=0.0.4; charset=utf-8";
-    Ok(content_response(StatusCode::OK, kind, page))
+    content_response(StatusCode::OK, kind, page)
 }
 
 pub(crate) async fn stats(call: ApiRequest) -> Result<StatsAnswer, Error> {

@@ -6,6 +6,7 @@ pub(crate) mod crash_loops;
 pub(crate) mod diagnostics;
 pub(crate) mod disks;
 mod exits;
+mod fitness;
 pub(crate) mod health;
 pub(crate) mod join_check;
 pub(crate) mod managers;

@@ -14,10 +14,11 @@ pub(crate) async fn show(call: ApiRequest) -> Result<ReadOnlyAnswer, Error> {
         .settings
         .read_only
         .filter(|mode| mode.is_on(now_ms));
+    let date_ms = |log_ms| cluster.fleet.view.calendar.date_ms(log_ms);
     Ok(ReadOnlyAnswer {
         read_only: mode.is_some(),
-        since_ms: mode.map(|mode| mode.since_ms),
-        until_ms: mode.and_then(|mode| mode.until_ms),
+        since_ms: mode.map(|mode| date_ms(mode.since_ms)),
+        until_ms: mode.and_then(|mode| mode.until_ms).map(date_ms),
         fresh,
     })
 }

@@ -291,6 +291,11 @@ async fn every_documented_request_gets_a_documented_response() {
             route.response.statuses.contains(&status),
             "{method} {target}: {status} {text}"
         );
+        if route.id == Id::ShowWorkerMetrics {
+            // The worker of the test server repeats the request.
+            assert!(text.starts_with("GET /metrics "), "{text}");
+            continue;
+        }
         if let Content::Metrics = route.response.content {
             assert!(text.contains("# TYPE seaworthy_raft_term gauge"), "{text}");
             continue;

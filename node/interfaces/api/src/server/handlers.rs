@@ -174,6 +174,7 @@ handlers! {
 
     ListNodes => nodes::list,
     ShowNode => nodes::show,
+    ShowWorkerMetrics => health::worker_metrics,
     ListWorkerTasks => logs::worker_tasks,
     RemoveNode => nodes::remove,
     DrainNode => nodes::drain,

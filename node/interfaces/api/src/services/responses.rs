@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A service and its status.
 pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
+    let date_ms = |log_ms| fleet.view.calendar.date_ms(log_ms);
     let note = fleet
         .service_details
         .get(&service.id)
@@ -61,7 +62,7 @@ pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
         rebalancing: service.rebalancing,
         rollout: RolloutInfo {
             phase: rollout.phase,
-            started_ms: rollout.started_ms,
+            started_ms: date_ms(rollout.started_ms),
             failures: rollout.failures,
             canary: rollout.canary,
             current_percent: service.current_percent(),
@@ -72,8 +73,8 @@ pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
             .replicas_before_stop
             .filter(|_| current.spec.replicas == 0),
         versions: fleet.versions(service.id).collect(),
-        created_ms: note.created_ms,
-        updated_ms: note.updated_ms,
+        created_ms: date_ms(note.created_ms),
+        updated_ms: date_ms(note.updated_ms),
         spec: Spec::clone(&current.spec),
     }
 }
@@ -94,6 +95,7 @@ fn by_state(tasks: &[&Task]) -> BTreeMap<String, u64> {
 }
 
 pub(crate) fn task_info(fleet: &Fleet, task: &Task) -> TaskInfo {
+    let date_ms = |log_ms| fleet.view.calendar.date_ms(log_ms);
     let note = fleet
         .task_details
         .get(&task.id)
@@ -111,12 +113,12 @@ pub(crate) fn task_info(fleet: &Fleet, task: &Task) -> TaskInfo {
         restarting: task.restarting,
         desired: task.desired,
         node_last_seen_ms_ago: None,
-        lost_ms: task.lost_ms.filter(|_| task.is_lost()),
-        created_ms: task.created_ms,
-        assigned_ms: task.assigned_ms,
-        changed_ms: task.changed_ms,
-        launched_ms: task.launched_ms,
-        running_since_ms: task.running_since_ms,
+        lost_ms: task.lost_ms.filter(|_| task.is_lost()).map(date_ms),
+        created_ms: date_ms(task.created_ms),
+        assigned_ms: task.assigned_ms.map(date_ms),
+        changed_ms: date_ms(task.changed_ms),
+        launched_ms: task.launched_ms.map(date_ms),
+        running_since_ms: task.running_since_ms.map(date_ms),
         attempts: note.attempts,
         exit: note.exit,
         message: note.message,
@@ -133,6 +135,7 @@ pub(crate) fn service_name(fleet: &Fleet, id: ServiceId) -> String {
 }
 
 pub(crate) fn worker_info(fleet: &Fleet, worker: &Worker) -> NodeInfo {
+    let date_ms = |log_ms| fleet.view.calendar.date_ms(log_ms);
     let note = fleet
         .worker_details
         .get(&worker.id)
@@ -143,13 +146,14 @@ pub(crate) fn worker_info(fleet: &Fleet, worker: &Worker) -> NodeInfo {
         platform: worker.platform.clone(),
         containers: worker.containers,
         needed_by_volume: fleet.view.volume_needing(worker.id).map(str::to_owned),
+        host_paths: worker.host_paths.clone(),
         labels: worker.labels.clone(),
         capacity: worker.capacity,
         reserved: Amounts::default(),
         tasks: 0,
         epoch: worker.epoch,
-        joined_ms: note.joined_ms,
-        changed_ms: note.changed_ms,
+        joined_ms: date_ms(note.joined_ms),
+        changed_ms: date_ms(note.changed_ms),
         last_seen_ms_ago: None,
         suspected: false,
     };
@@ -163,6 +167,7 @@ pub(crate) fn worker_info(fleet: &Fleet, worker: &Worker) -> NodeInfo {
         Status::Joining => "joining",
         Status::Ready if worker.shutdown_ms.is_some() => "shutting_down",
         Status::Ready if worker.unreachable_ms.is_some() => "unreachable",
+        Status::Ready if worker.is_unfit() => "unfit",
         Status::Ready => "ready",
         Status::Down => "down",
     };
@@ -275,7 +280,7 @@ pub(crate) fn event_info(
     EventInfo {
         index,
         number,
-        time_ms: event.time_ms,
+        time_ms: cluster.fleet.view.calendar.date_ms(event.time_ms),
         kind: event.kind.clone(),
         service: event_service(cluster, event),
         service_id: event.service,
@@ -310,8 +315,8 @@ pub(crate) fn secret_info(cluster: &ClusterState, name: &str, secret: &Secret) -
         stack: secret.stack.clone(),
         version: secret.newest(),
         bytes: newest.map_or(0, |version| version.bytes),
-        created_ms: secret.created_ms,
-        updated_ms: secret.updated_ms,
+        created_ms: cluster.fleet.view.calendar.date_ms(secret.created_ms),
+        updated_ms: cluster.fleet.view.calendar.date_ms(secret.updated_ms),
         readable: newest.is_some_and(|version| readable(version.key)),
         services: cluster
             .fleet

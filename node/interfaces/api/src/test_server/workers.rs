@@ -22,6 +22,7 @@ pub(super) fn worker_reply(call: &worker_protocol::Call) -> worker_protocol::Rep
             lease_ms: 0,
             heartbeat_interval_ms: None,
             managers: Vec::new(),
+            probes: None,
         },
         worker_protocol::Call::Report(reports) => worker_protocol::Reply::Acknowledged {
             incarnation: reports.incarnation,

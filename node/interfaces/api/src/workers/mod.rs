@@ -85,6 +85,11 @@ pub(crate) async fn heartbeat(
     body: HeartbeatCall,
 ) -> Result<worker_protocol::Reply, Error> {
     check_cluster(&call)?;
+    if !body.probes.is_within_limits() {
+        return Err(invalid(
+            "the heartbeat has too many or too long probe results",
+        ));
+    }
     let body = HeartbeatCall {
         authority: proven_ca(&call, body.worker),
         ..body

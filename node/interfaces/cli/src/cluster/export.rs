@@ -89,7 +89,7 @@ pub(crate) async fn run(remote: &Remote, context: &Context) -> Result<CommandOut
             "warning: cannot read an image, so its service is rehearsed as unknown: {why}\n"
         ));
     }
-    add_services(&mut blueprint, &services, &tasks, &graph, &images);
+    add_services(&mut blueprint, &services, &tasks, &nodes, &graph, &images);
     add_gaps(&mut blueprint, &nodes, remote).await?;
 
     let text = blueprint.to_toml();
@@ -106,7 +106,7 @@ async fn add_gaps(
     let auth = remote.call(Call::<ShowAuth>::new()).await?.0.mode;
     let down = nodes
         .iter()
-        .filter(|node| matches!(node.status.as_str(), "down" | "unreachable"));
+        .filter(|node| matches!(node.status.as_str(), "down" | "unreachable" | "unfit"));
     let down = BTreeSet::from_iter(down.map(|node| {
         format!(
             "{} was down, but is rehearsed as running: repair or remove it, and export again.",
@@ -258,9 +258,14 @@ fn add_services(
     blueprint: &mut Blueprint,
     services: &[ServiceInfo],
     tasks: &[TaskInfo],
+    nodes: &[NodeInfo],
     graph: &Graph,
     images: &Inspection,
 ) {
+    let host_paths = Vec::from_iter(nodes.iter().filter_map(|node| {
+        let worker = node.worker.as_ref().filter(|worker| worker.containers)?;
+        Some((node.name.as_str(), &worker.host_paths))
+    }));
     let mut machines = blueprint.machines.iter();
     let some_lack_containers =
         machines.any(|machine| machine.labels.contains_key(CONTAINERS_LABEL));
@@ -269,6 +274,7 @@ fn add_services(
         let own = Vec::from_iter(tasks.iter().filter(|task| task.service_id == info.id));
         let mut service = images.service(&info.spec);
         service.start_ms = start_ms(&own);
+        service.require_host_paths(&info.spec, &host_paths);
         if info.mode == Mode::Replicated {
             service.tasks = places(&own);
             service.tasks.retain(|name| has_worker(blueprint, name));

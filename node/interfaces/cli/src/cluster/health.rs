@@ -352,6 +352,7 @@ fn count_workers(nodes: &[NodeInfo]) -> String {
     let mut text = format!("{ready} ready");
     let unreachable = count(|node| node.worker.is_some() && node.status == "unreachable");
     for (count, word) in [
+        (count(|node| node.status == "unfit"), "unfit"),
         (unreachable, "unreachable"),
         (count(is_down), "down"),
         (count(is_drained), "drained"),

@@ -20,8 +20,9 @@ pub struct Machine {
     /// Install and start systemd units, to run in the background and at boot
     #[arg(long, conflicts_with_all = ["data_dir", "log"])]
     pub systemd: bool,
-    /// Address at which other machines reach this one; pass a new one to change it [default:
-    /// detected from the routing table]
+    /// Address at which other machines reach this one, also its public one behind 1:1 NAT; pass a
+    /// new one to change it [default: for init, that of a private network; for join, the one from
+    /// which it reaches the cluster]
     #[arg(long, value_name = "IP")]
     pub address: Option<IpAddr>,
     /// New addresses of other machines, if this one can no longer reach any manager

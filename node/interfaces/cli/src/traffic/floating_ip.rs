@@ -7,6 +7,7 @@ use api_types::operations::{AddFloatingIp, ListFloatingIps, RemoveFloatingIp};
 use api_types::params::FLOATING_IP;
 use clap::Subcommand;
 use client::remote::Remote;
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -20,14 +21,18 @@ pub enum FloatingIp {
     #[command(after_help = "\
 Examples:
   seaworthy floating-ip add 192.168.1.100
-  seaworthy floating-ip add 203.0.113.7 --hook my-cloud
+  seaworthy floating-ip add 203.0.113.7 --hook hetzner
+  seaworthy floating-ip add app.example.com --hook cloudflare
 
 All published ports and routes are served at the address. Without --hook, it must be an unused
-address of the machines' subnet, outside of the DHCP range. Most clouds ignore ARP, and need a hook.")]
+address of the machines' subnet, outside of the DHCP range. Most clouds ignore ARP, and need a hook.
+The built-in hooks read their settings from /etc/seaworthy/floating-ip.d/NAME.conf on each machine.")]
     Add {
-        /// IPv4 or IPv6 address
-        address: IpAddr,
-        /// Move the address by running /etc/seaworthy/floating-ip.d/NAME on the new holder
+        /// IPv4 or IPv6 address, or a DNS name that the hook points to the holder
+        #[arg(value_parser = canonical)]
+        address: String,
+        /// What the new holder runs: hetzner, digitalocean, cloudflare, rfc2136, or your own
+        /// /etc/seaworthy/floating-ip.d/NAME
         #[arg(long, value_name = "NAME")]
         hook: Option<String>,
     },
@@ -38,7 +43,8 @@ address of the machines' subnet, outside of the DHCP range. Most clouds ignore A
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {
         /// Floating IP to remove
-        address: IpAddr,
+        #[arg(value_parser = canonical)]
+        address: String,
     },
 }
 
@@ -48,20 +54,28 @@ pub(crate) async fn run(
     context: &Context,
 ) -> Result<CommandOutput, Error> {
     match verb {
-        FloatingIp::Add { address, hook } => add(address, hook, remote, context).await,
+        FloatingIp::Add { address, hook } => add(&address, hook, remote, context).await,
         FloatingIp::Ls => {
             let (list, json) = remote.call(Call::<ListFloatingIps>::new()).await?;
-            let header = ["address", "state", "holder", "candidates", "hook"];
+            let header = ["address", "state", "holder", "candidates", "hook", "probe"];
             let mut text = table::table(&header, list.floating_ips.iter().map(row));
             text.extend(list.floating_ips.iter().map(problems));
             Ok(CommandOutput::new(json, text))
         }
-        FloatingIp::Rm { address } => remove(address, remote).await,
+        FloatingIp::Rm { address } => remove(&address, remote).await,
     }
 }
 
+/// An address or a name as the cluster lists it. The cluster checks it.
+fn canonical(text: &str) -> Result<String, Infallible> {
+    Ok(match text.parse::<IpAddr>() {
+        Ok(address) => address.to_string(),
+        Err(_) => text.trim_end_matches('.').to_ascii_lowercase(),
+    })
+}
+
 async fn add(
-    address: IpAddr,
+    address: &str,
     hook: Option<String>,
     remote: &Remote,
     context: &Context,
@@ -95,7 +109,9 @@ async fn add(
             }
             let message = format!("no machine has taken floating IP {address}\n{problems}");
             let hint = match info.hook {
-                Some(_) => "install the hook on each machine, and test it there",
+                Some(_) => {
+                    "set up the hook on each machine, as docs/operate/rented-servers.md describes"
+                }
                 None => "choose an unused address of the machines' subnet; in a cloud, use --hook",
             };
             return Err(Error::local(message.trim_end(), hint));
@@ -104,13 +120,13 @@ async fn add(
     Ok(CommandOutput::new(serde_json::json!(info), text))
 }
 
-async fn remove(address: IpAddr, remote: &Remote) -> Result<CommandOutput, Error> {
+async fn remove(address: &str, remote: &Remote) -> Result<CommandOutput, Error> {
     let call = Call::<RemoveFloatingIp>::new().with(&FLOATING_IP, address.to_string());
     let text = format!("floating IP {address} removed\n");
     Ok(CommandOutput::new(remote.send(call).await?, text))
 }
 
-async fn find(address: IpAddr, remote: &Remote) -> Result<Option<FloatingIpInfo>, Error> {
+async fn find(address: &str, remote: &Remote) -> Result<Option<FloatingIpInfo>, Error> {
     let (list, _) = remote.call(Call::<ListFloatingIps>::new()).await?;
     Ok(list
         .floating_ips
@@ -120,16 +136,22 @@ async fn find(address: IpAddr, remote: &Remote) -> Result<Option<FloatingIpInfo>
 
 fn row(info: &FloatingIpInfo) -> Vec<String> {
     vec![
-        info.address.to_string(),
+        info.address.clone(),
         format!("{:?}", info.state).to_lowercase(),
         table::or_dash(info.holder.as_ref()),
         table::list(&info.candidates),
         table::or_dash(info.hook.as_ref()),
+        match info.is_reached {
+            Some(true) => "passes",
+            Some(false) => "fails",
+            None => "unknown",
+        }
+        .to_owned(),
     ]
 }
 
 fn problems(info: &FloatingIpInfo) -> String {
-    let (address, mut text) = (info.address, String::new());
+    let (address, mut text) = (&info.address, String::new());
     text.extend(
         info.problem
             .iter()

@@ -187,6 +187,9 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// not know about them.
     ListWorkerTasks: GET "/v1/nodes/{name}/worker-tasks" -> Json<WorkerTasksAnswer>,
         Read, Read, [NODE], [NotFound, Conflict, Unreachable];
+    /// Returns a worker's metrics in the Prometheus text format. It needs no quorum.
+    ShowWorkerMetrics: GET "/v1/nodes/{name}/metrics" -> Metrics,
+        Node, Read, [NODE], [NotFound, Conflict, Unreachable];
     /// Removes a worker that is down or has no tasks.
     RemoveNode: DELETE "/v1/nodes/{name}" -> Json<WriteHeader>,
         Write, Admin + ForcedRemoval, [NODE, FORCE], [NotFound, Conflict];

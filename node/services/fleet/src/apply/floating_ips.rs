@@ -20,6 +20,8 @@ use worker_protocol::floating_ip::{
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fitness {
     Failed,
+    /// Probes say that clients cannot use it. That may be wrong, so it is better than none.
+    Unfit,
     ShuttingDown,
     Drained,
     Healthy,
@@ -39,10 +41,15 @@ impl Fleet {
         self.fitness(ip, worker) > Fitness::Failed
     }
 
+    /// Whether clients could also use `worker`, as far as probes tell.
+    pub fn is_fit_to_hold(&self, ip: &FloatingIp, worker: WorkerId) -> bool {
+        self.fitness(ip, worker) > Fitness::Unfit
+    }
+
     /// Whether `worker` still serves an address that is moving to another one.
     pub fn is_handing_over_address(&self, worker: WorkerId) -> bool {
         self.enabled_floating_ips()
-            .any(|ip| ip.is_leaving(worker) && self.can_hold(ip, worker))
+            .any(|ip| ip.is_leaving(worker) && self.is_fit_to_hold(ip, worker))
     }
 
     /// For a restored cluster.
@@ -67,10 +74,10 @@ impl Fleet {
 
     pub(super) fn add_floating_ip(
         &mut self,
-        address: IpAddr,
-        hook: Option<&str>,
+        new: FloatingIp,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
+        let (address, host) = (new.address, new.host());
         for (id, details) in &self.worker_details {
             if details
                 .address
@@ -83,12 +90,12 @@ impl Fleet {
             }
         }
         match self.floating_ips.get(&address) {
-            Some(ip) if ip.is_enabled() && ip.hook.as_deref() == hook => {
+            Some(ip) if ip.is_enabled() && ip.hook == new.hook => {
                 return Ok(CommandResult::Nothing);
             }
             Some(ip) if ip.is_enabled() => {
                 let message =
-                    format!("floating IP {address} exists with another hook: remove it first");
+                    format!("floating IP {host} exists with another hook: remove it first");
                 return refuse(Refusal::Conflict, message);
             }
             None if self.floating_ips.len() >= FLOATING_IPS_MAX => {
@@ -98,8 +105,8 @@ impl Fleet {
             }
             _ => {}
         }
-        self.store_floating_ip(FloatingIp::new(address, hook.map(str::to_owned)));
-        let message = format!("floating IP {address} added");
+        self.store_floating_ip(new);
+        let message = format!("floating IP {host} added");
         self.emit("floating_ip.added", EventSubject::default(), message, at);
         Ok(CommandResult::Nothing)
     }
@@ -109,13 +116,14 @@ impl Fleet {
         address: IpAddr,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
-        if self.floating_ips.remove(&address).is_none() {
+        let Some(host) = self.floating_ips.get(&address).map(FloatingIp::host) else {
             let message =
                 format!("there is no floating IP {address}: list them with `floating-ip ls`");
             return refuse(Refusal::NotFound, message);
-        }
+        };
+        self.floating_ips.remove(&address);
         self.mark_dirty(Key::FloatingIp(address));
-        let message = format!("floating IP {address} removed");
+        let message = format!("floating IP {host} removed");
         self.emit("floating_ip.removed", EventSubject::default(), message, at);
         Ok(CommandResult::Nothing)
     }
@@ -136,7 +144,7 @@ impl Fleet {
                 AddressStatus::Holding if ip.phase != Phase::Active => {
                     ip.phase = Phase::Active;
                     let name = self.view.worker_name(worker);
-                    let message = format!("worker {name} holds floating IP {}", ip.address);
+                    let message = format!("worker {name} holds floating IP {}", ip.host());
                     self.emit("floating_ip.moved", worker, message, at);
                 }
                 AddressStatus::InUse if ip.phase == Phase::New => {
@@ -174,9 +182,11 @@ impl Fleet {
                 && self.fitness(&ip, next) > current
             {
                 (ip.holder, ip.generation) = (Some(next), at.index);
+                // A failed probe says nothing about the next holder.
+                ip.is_reached = ip.is_reached.and(Some(true));
                 ip.phase = match (ip.phase, current) {
                     (Phase::New, _) => Phase::New,
-                    (Phase::Failover, _) | (_, Fitness::Failed) => Phase::Failover,
+                    (Phase::Failover, _) | (_, Fitness::Failed | Fitness::Unfit) => Phase::Failover,
                     _ => Phase::Handover,
                 };
             }
@@ -202,6 +212,8 @@ impl Fleet {
         let is_unable = matches!(ip.workers.get(&id), None | Some(AddressStatus::Unable(_)));
         if is_unable || worker.is_gone() {
             Fitness::Failed
+        } else if !worker.fitness.serves_clients() {
+            Fitness::Unfit
         } else if worker.shutdown_ms.is_some() {
             Fitness::ShuttingDown
         } else if worker.availability == Availability::Drain {
@@ -211,7 +223,7 @@ impl Fleet {
         }
     }
 
-    fn store_floating_ip(&mut self, ip: FloatingIp) {
+    pub(super) fn store_floating_ip(&mut self, ip: FloatingIp) {
         if self.floating_ips.get(&ip.address) != Some(&ip) {
             self.mark_dirty(Key::FloatingIp(ip.address));
             self.floating_ips.insert(ip.address, ip);
@@ -226,6 +238,7 @@ mod tests {
 
     const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 100));
     const ADD: Command = Command::FloatingIpAdd {
+        dns_name: None,
         address: ADDRESS,
         hook: None,
     };
@@ -234,7 +247,7 @@ mod tests {
     fn fleet() -> Fleet {
         let mut fleet = Fleet::default();
         fleet
-            .add_floating_ip(ADDRESS, None, EntryContext::default())
+            .add_floating_ip(FloatingIp::new(ADDRESS, None), EntryContext::default())
             .unwrap();
         for number in 1..=3 {
             let (id, status) = (WorkerId(number), Status::Ready);

@@ -217,10 +217,11 @@ impl Fleet {
         }
 
         if has_changed {
+            let date_ms = self.view.calendar.date_ms(at.time_ms);
             let info = ReleaseInfo {
                 origin,
-                created_ms: at.time_ms,
-                ended_ms: Some(at.time_ms),
+                created_ms: date_ms,
+                ended_ms: Some(date_ms),
                 status: ReleaseStatus::Succeeded,
                 ..ReleaseInfo::default()
             };

@@ -308,7 +308,8 @@ impl Fleet {
         let Some(task) = self.view.tasks.get(&id) else {
             return;
         };
-        let Some(worker) = task.worker.filter(|_| !here) else {
+        let is_evicted = here && self.view.is_evictable(task);
+        let Some(worker) = task.worker.filter(|_| !here || is_evicted) else {
             return;
         };
         if task.state.is_end() || task.lost_ms.is_some() {
@@ -322,6 +323,7 @@ impl Fleet {
             Some(there) if there.unreachable_ms.is_some() => {
                 format!("lost: worker {place} is unreachable")
             }
+            _ if is_evicted => format!("lost: worker {place} is unfit for tasks"),
             _ if has_lost_storage => format!("lost: the storage of worker {place} has failed"),
             Some(there) if there.cannot_save => {
                 format!("lost: worker {place} cannot write to its disk")

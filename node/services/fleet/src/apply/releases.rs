@@ -47,7 +47,7 @@ impl Fleet {
             restores: submission.restores,
             user: submission.user.clone(),
             commit: submission.commit.clone(),
-            created_ms: at.time_ms,
+            created_ms: self.view.calendar.date_ms(at.time_ms),
             ..ReleaseInfo::default()
         };
         let origin = info.describe_origin();
@@ -527,11 +527,12 @@ impl Fleet {
     }
 
     fn end_release(&mut self, stack: &str, status: ReleaseStatus, at: EntryContext) {
+        let date_ms = self.view.calendar.date_ms(at.time_ms);
         let record = self.stack_mut(stack);
         record.progress = None;
         if let Some(info) = record.history.last_mut() {
             info.status = status;
-            info.ended_ms = Some(at.time_ms);
+            info.ended_ms = Some(date_ms);
         }
 
         let kind = match status {

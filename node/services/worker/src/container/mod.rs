@@ -482,6 +482,10 @@ impl Executor for ContainerExecutor {
         Box::pin(pull::pull(self.store.clone(), image, credentials))
     }
 
+    fn has_host_path(&self, path: &str) -> Option<bool> {
+        Some(std::path::Path::new(path).exists())
+    }
+
     fn check_mounts(
         &self,
         assignment: Arc<Assignment>,

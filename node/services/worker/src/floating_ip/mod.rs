@@ -3,6 +3,7 @@
 
 mod decision;
 
+use crate::config::WorkerConfig;
 use crate::manager_client::outbox::Outbox;
 use crate::traffic::{Catalog, Local};
 use base::types::WorkerId;
@@ -12,7 +13,7 @@ use futures::stream::FuturesUnordered;
 use rt::net::BoxFuture;
 use rt::{Clock, Instant};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -29,10 +30,32 @@ pub const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// The error is a sentence for the operator.
 pub type Outcome<'a, T> = BoxFuture<'a, Result<T, String>>;
 
+/// The listen address and the advertised address of a worker that is behind 1:1 NAT.
+#[derive(Clone, Copy)]
+pub struct Nat(Option<(IpAddr, IpAddr)>);
+
+impl Nat {
+    pub(crate) fn of(config: &WorkerConfig) -> Self {
+        let ip = |address: &str| address.parse().ok().map(|it: SocketAddr| it.ip());
+        Nat(ip(&config.listen).zip(ip(&config.machine.address)))
+    }
+
+    /// Where clients reach the interface that has the address `own`.
+    pub fn outside(self, own: IpAddr) -> IpAddr {
+        match self.0 {
+            Some((inside, outside)) if inside == own => outside,
+            _ => own,
+        }
+    }
+}
+
 /// The addresses of a machine. Each method can be repeated.
 pub trait Addresses: Send + Sync {
     /// Whether published ports would work at this address. Changes nothing.
     fn check<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()>;
+
+    /// This machine's own address on the interface at which this one would arrive.
+    fn own_address(&self, ip: &FloatingIp) -> Option<IpAddr>;
 
     /// Whether another host on the subnet responds at the address.
     fn probe<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, bool>;
@@ -71,6 +94,9 @@ pub(crate) struct FloatingIps {
     pub(crate) catalog: watch::Receiver<Catalog>,
     pub(crate) local: watch::Receiver<Local>,
     pub(crate) last_heartbeat: watch::Receiver<Instant>,
+    /// The last known [`Addresses::own_address`] of the first floating IP, for probes. It stays if
+    /// that interface goes down.
+    pub(crate) public_address: watch::Sender<Option<IpAddr>>,
 }
 
 impl FloatingIps {
@@ -142,13 +168,16 @@ impl FloatingIps {
             };
             ip = newest;
             let (heard, now) = (*self.last_heartbeat.borrow(), self.clock.now());
+            if checked.is_ok() {
+                self.note_public_address(&ip);
+            }
             decision.checked(checked, now);
             if let Some(action) = decision.step(&ip, own, heard, now) {
                 let result = self.carry_out(&ip, action).await;
                 let is_leaving = matches!(action, Action::Pause | Action::Drain);
                 self.set_moving(&ip, is_leaving && result != Ok(AddressStatus::Ready));
                 if let Err(why) = &result {
-                    tracing::warn!(address = %ip.address, ?action, %why, "cannot change a floating IP");
+                    tracing::warn!(address = ip.host(), ?action, %why, "cannot change a floating IP");
                 }
                 decision.done(&ip, action, result, self.clock.now());
             }
@@ -159,6 +188,20 @@ impl FloatingIps {
                 Ok(()) = wanted.changed() => {}
                 () = self.clock.sleep_until(decision.next_step(self.clock.now())) => {}
             }
+        }
+    }
+
+    fn note_public_address(&self, ip: &FloatingIp) {
+        let first = self
+            .catalog
+            .borrow()
+            .floating_ips
+            .first()
+            .map(|it| it.address);
+        if first == Some(ip.address)
+            && let Some(own) = self.addresses.own_address(ip)
+        {
+            self.public_address.send_replace(Some(own));
         }
     }
 

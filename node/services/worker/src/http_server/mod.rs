@@ -168,9 +168,9 @@ async fn connection(server: Arc<Server>, stream: Stream, turn: Arc<Turn>) {
     let service = service_fn(move |request: Request<Incoming>| {
         let (server, peer, turn) = (Arc::clone(&server), peer.clone(), Arc::clone(&turn));
         async move {
-            let is_public = matches!(request.uri().path(), "/health" | "/metrics");
-            if turn.counted.is_container() && !is_public {
-                let message = "a container may only read /health and /metrics from a worker";
+            let is_container = turn.counted.is_container();
+            if is_container && request.uri().path() != "/health" {
+                let message = "a container may only read /health from a worker";
                 return Ok(refused(
                     &Error::new(Code::Forbidden, message).hint("send the request to a manager"),
                 ));
@@ -180,7 +180,7 @@ async fn connection(server: Arc<Server>, stream: Stream, turn: Arc<Turn>) {
             if let Some((_, exec_routes::Action::Stream(_))) = exec_routes::route(&request) {
                 lock(&turn.held).take();
             }
-            Ok::<_, Infallible>(answer(&server, peer.as_deref(), request).await)
+            Ok::<_, Infallible>(answer(&server, peer.as_deref(), is_container, request).await)
         }
     });
     let mut builder = http1::Builder::new();
@@ -196,7 +196,12 @@ async fn connection(server: Arc<Server>, stream: Stream, turn: Arc<Turn>) {
     }
 }
 
-async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>) -> HttpResponse {
+async fn answer(
+    server: &Server,
+    peer: Option<&Peer>,
+    is_container: bool,
+    request: Request<Incoming>,
+) -> HttpResponse {
     if let Err(error) = server.guard.check(request.uri(), request.headers()) {
         return refused(&error);
     }
@@ -246,14 +251,18 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
         return served.map_or_else(|error| refused(&error), |own| json_answer(&json!(own)));
     }
     let words: Vec<&str> = path.split('/').skip(1).collect();
-    if words.first() == Some(&"v1")
-        && let Err(error) = server.security.check_reader(peer)
-    {
-        return refused(&error);
+    let permission = server.security.check_reader(peer);
+    let is_reader = permission.is_ok() && !is_container;
+    match (words.first(), permission) {
+        (Some(&"v1"), Err(error)) => return refused(&error),
+        (Some(&"metrics"), Err(error)) => {
+            return refused(&error.hint("scrape /v1/nodes/NAME/metrics of a manager, with a key"));
+        }
+        _ => {}
     }
     let query = request.uri().query().unwrap_or_default();
     let served = match words[..] {
-        ["health"] => health(server).await,
+        ["health"] => health(server, is_reader).await,
         ["metrics"] => metrics(server).await,
         ["v1", "tasks"] => tasks(server).await,
         ["v1", "images"] => Ok(json_answer(&json!(*server.pulled.borrow()))),
@@ -320,8 +329,9 @@ async fn prune_images(
     Ok(json_answer(&json!(pruned)))
 }
 
-/// `GET /health`: 200 while the worker manages its tasks; the body lists problems.
-async fn health(server: &Server) -> Result<HttpResponse, Error> {
+/// `GET /health`: 200 while the worker manages its tasks. Only a reader learns the problems, which
+/// may name services.
+async fn health(server: &Server, is_reader: bool) -> Result<HttpResponse, Error> {
     let status = worker_status(server).await?;
     let (mut problems, full) = (status.problems(), full_disk(server).await);
     let crash_loop = crash_loop(server).map(|found| format!("it is {found}"));
@@ -331,6 +341,12 @@ async fn health(server: &Server) -> Result<HttpResponse, Error> {
     } else {
         "degraded"
     };
+    if !is_reader {
+        return Ok(json_answer(
+            &json!({ "status": word, "worker": status.name }),
+        ));
+    }
+
     let mut answer = json!({
         "status": word,
         "worker": status.name,

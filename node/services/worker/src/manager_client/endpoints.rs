@@ -1,14 +1,11 @@
-//! Long polls for the tasks behind published ports, and reports about floating IPs.
+//! Long polls for the tasks behind published ports.
 
 use super::{Channel, Failure, ManagerClient, Registered, millis};
 use api_types::Call;
-use api_types::operations::{PollEndpoints, SendReports};
+use api_types::operations::PollEndpoints;
 use api_types::params::{CLUSTER, ENDPOINTS_INDEX, WAIT_MS, WORKER};
-use cluster_types::storage::StorageReport;
 use std::time::Duration;
 use worker_protocol::EndpointsAnswer;
-use worker_protocol::floating_ip::AddressReport;
-use worker_protocol::report::WorkerReports;
 
 /// Longest wait of one poll. A manager that hangs delays the news by little more.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -54,45 +51,6 @@ impl ManagerClient {
                 self.pause(polls).await;
             }
         }
-    }
-
-    pub(super) async fn send_addresses(
-        &self,
-        calls: &mut Channel,
-        registered: &Registered,
-        addresses: Vec<AddressReport>,
-    ) -> Result<(), Failure> {
-        let call = Call::<SendReports>::new().with(&CLUSTER, registered.cluster);
-        let call = call.body(&WorkerReports {
-            addresses,
-            ..registered.empty_reports()
-        });
-        self.call(calls, call, self.request_timeout()).await?;
-        Ok(())
-    }
-
-    pub(super) async fn send_storage(
-        &self,
-        calls: &mut Channel,
-        registered: &Registered,
-        mut report: Box<StorageReport>,
-    ) -> Result<(), Failure> {
-        // A process that listens on all addresses is reached where its worker is.
-        if let Ok(bound) = report.address.parse::<std::net::SocketAddr>()
-            && bound.ip().is_unspecified()
-            && let Some((host, _)) = self.machine.address.rsplit_once(':')
-        {
-            report.address = format!("{host}:{}", bound.port());
-        }
-        let number = report.number;
-        let call = Call::<SendReports>::new().with(&CLUSTER, registered.cluster);
-        let call = call.body(&WorkerReports {
-            storage: Some(report),
-            ..registered.empty_reports()
-        });
-        self.call(calls, call, self.request_timeout()).await?;
-        self.outbox.storage_acknowledged(number);
-        Ok(())
     }
 
     async fn ask_for_endpoints(

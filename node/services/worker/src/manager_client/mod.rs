@@ -28,6 +28,7 @@ pub(crate) mod security;
 
 mod endpoints;
 mod long_poll;
+mod reports;
 
 use crate::core::types::{Heartbeat, Input};
 use crate::disk::Disk;
@@ -56,7 +57,6 @@ use std::num::NonZeroU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use worker_protocol::preparation::PreparationReport;
 use worker_protocol::report::{MachineInfo, Registration, Report, WorkerReports};
 use worker_protocol::{AssignmentsAnswer, HeartbeatCall, RegisterCall, Reply};
 
@@ -154,6 +154,7 @@ pub(crate) struct ManagerClient {
     pub(crate) catalog: watch::Sender<Catalog>,
     /// When managers last responded to a heartbeat.
     pub(crate) last_heartbeat: watch::Sender<Instant>,
+    pub(crate) probes: Arc<crate::probes::Probes>,
     pub(crate) rng: Mutex<ChaCha8Rng>,
     pub(crate) pulls: watch::Sender<crate::manager_client::pulls::Wanted>,
     pub(crate) preparations: watch::Sender<preparations::Wanted>,
@@ -397,6 +398,7 @@ impl ManagerClient {
             reports: heartbeat.reports,
             authority: 0,
             cannot_save: self.outbox.cannot_save(),
+            probes: self.probes.status(),
         });
         match self.call(calls, call, self.request_timeout()).await? {
             Reply::Heartbeat {
@@ -406,8 +408,10 @@ impl ManagerClient {
                 lease_ms,
                 heartbeat_interval_ms,
                 managers,
+                probes,
             } => {
                 registered.announce_version(assignments_version);
+                self.probes.follow(probes.as_deref());
                 self.last_heartbeat.send_replace(self.clock.now());
                 *lock(&self.heartbeat_interval) = heartbeat_interval_ms.map(Duration::from_millis);
                 let answered = Input::HeartbeatAnswered {
@@ -456,58 +460,6 @@ impl ManagerClient {
             ))),
             other => Err(unexpected(&other)),
         }
-    }
-
-    async fn send_unsaved(
-        &self,
-        calls: &mut Channel,
-        registered: &Registered,
-        unsaved: Vec<Report>,
-    ) -> Result<(), Failure> {
-        let body = WorkerReports {
-            unsaved,
-            ..registered.empty_reports()
-        };
-        let call = Call::<SendReports>::new().with(&CLUSTER, registered.cluster);
-        self.call(calls, call.body(&body), self.request_timeout())
-            .await?;
-        self.outbox.unsaved_received(&body.unsaved);
-        Ok(())
-    }
-
-    async fn send_preparations(
-        &self,
-        calls: &mut Channel,
-        registered: &Registered,
-        preparations: Vec<PreparationReport>,
-    ) -> Result<(), Failure> {
-        let body = WorkerReports {
-            preparations,
-            ..registered.empty_reports()
-        };
-        let call = Call::<SendReports>::new().with(&CLUSTER, registered.cluster);
-        self.call(calls, call.body(&body), self.request_timeout())
-            .await?;
-        self.outbox.preparations_acknowledged(&body.preparations);
-        Ok(())
-    }
-
-    async fn send_shutdown(
-        &self,
-        calls: &mut Channel,
-        registered: &Registered,
-    ) -> Result<(), Failure> {
-        let call = Call::<SendReports>::new().with(&CLUSTER, registered.cluster);
-        let call = call.body(&WorkerReports {
-            is_shutting_down: true,
-            ..registered.empty_reports()
-        });
-        let tasks_left = match self.call(calls, call, self.request_timeout()).await? {
-            Reply::Handover { tasks_left } => tasks_left,
-            _ => 0, // Below feature level 0.2, no task moves.
-        };
-        self.outbox.tasks_left.send_replace(tasks_left);
-        Ok(())
     }
 
     /// Polls for assignments in a loop. Stores the list of managers from each response.

@@ -130,6 +130,7 @@ impl Script {
                     lease_ms: self.lease_ms,
                     heartbeat_interval_ms: self.heartbeat_interval_ms,
                     managers: Vec::new(),
+                    probes: None,
                 })
             }
             Call::Report(batch) => {

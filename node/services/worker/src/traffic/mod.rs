@@ -17,6 +17,7 @@ use crate::task::Task;
 use crate::traffic::certificates::Certificates;
 use base::types::{ClusterId, ServiceId, TaskId, WorkerId};
 use proxy::forwarding::Attempt;
+use proxy::machine_probe::ProbeEndpoint;
 use proxy::tunnel::Access;
 use proxy::{Backend, Named, Service, Table, WorkerState};
 use rt::Clock;
@@ -105,6 +106,11 @@ impl Local {
         (self.worker == WorkerState::Running).then(|| tasks.collect())
     }
 
+    /// Whether a task has this port of the machine, although it may not listen now.
+    pub(crate) fn uses_port(&self, port: u16) -> bool {
+        self.task_ports.contains(&port) || self.occupied.iter().any(|(_, used)| *used == port)
+    }
+
     pub(crate) fn is_removed(&self) -> bool {
         self.worker == WorkerState::Removed
     }
@@ -182,8 +188,13 @@ impl Catalog {
         tasks.filter(|endpoint| endpoint.worker != self.worker)
     }
 
+    /// The paths that services need on a machine, with repetitions.
+    pub(crate) fn host_paths(&self) -> impl Iterator<Item = &String> {
+        self.services.values().flat_map(|it| &it.host_paths)
+    }
+
     /// The ports that services publish, with those of routes.
-    fn published_ports(&self) -> impl Iterator<Item = u16> {
+    pub(crate) fn published_ports(&self) -> impl Iterator<Item = u16> {
         let published = self.services.values().flat_map(|service| {
             let ports = service
                 .ports
@@ -346,21 +357,36 @@ fn local_backend(own: &Assignment) -> Backend {
     }
 }
 
+/// What the tables of the proxy are made from.
+pub(crate) struct TableSources {
+    pub(crate) catalog: watch::Receiver<Catalog>,
+    pub(crate) local: watch::Receiver<Local>,
+    /// The tasks that their workers report down while managers are away.
+    pub(crate) down: watch::Receiver<BTreeSet<TaskId>>,
+    pub(crate) reasons: watch::Receiver<departure::Reasons>,
+    pub(crate) probe: watch::Receiver<Option<ProbeEndpoint>>,
+}
+
 /// Makes tables from all sources, until one of them ends.
 pub(crate) async fn make_tables(
-    mut catalog: watch::Receiver<Catalog>,
-    mut local: watch::Receiver<Local>,
-    mut down: watch::Receiver<BTreeSet<TaskId>>,
-    mut reasons: watch::Receiver<departure::Reasons>,
+    sources: TableSources,
     mut certificates: Certificates,
     reserved_ports: Vec<u16>,
     tables: watch::Sender<Arc<Table>>,
 ) {
+    let TableSources {
+        mut catalog,
+        mut local,
+        mut down,
+        mut reasons,
+        mut probe,
+    } = sources;
     loop {
         let table = {
             let catalog = catalog.borrow_and_update();
             let mut table = catalog.table(&local.borrow_and_update());
             table.stage = reasons.borrow_and_update().stage(catalog.is_drained);
+            table.probe.clone_from(&probe.borrow_and_update());
             peer_health::take_out(&mut table, &down.borrow_and_update());
             certificates.fill(&mut table, catalog.worker, catalog.services.values());
             table.remove_ports(&reserved_ports, "reserved here");
@@ -380,6 +406,7 @@ pub(crate) async fn make_tables(
             changed = local.changed() => changed,
             changed = catalog.changed() => changed,
             changed = down.changed() => changed,
+            changed = probe.changed() => changed,
             // The handle of a running worker may be dropped.
             Ok(()) = reasons.changed() => Ok(()),
         };

@@ -3,7 +3,7 @@
 //! On a real machine the proxy is a process of its own (crate `bridge`). In the simulator and in
 //! unit tests it is a part of the worker.
 
-use crate::floating_ip::Addresses;
+use crate::floating_ip::{Addresses, Nat};
 use api_types::traffic::WorkerTraffic;
 use proxy::tunnel::Auth;
 use proxy::{Proxy, Table};
@@ -21,9 +21,12 @@ pub trait ProxyHandle: Send + Sync {
     fn follow_auth(&self, _auth: watch::Receiver<Auth>) {}
 
     /// For floating IPs. Called once. A proxy inside its worker has none.
-    fn addresses(&self, _env: &rt::Env) -> Option<Arc<dyn Addresses>> {
+    fn addresses(&self, _env: &rt::Env, _nat: Nat) -> Option<Arc<dyn Addresses>> {
         None
     }
+
+    /// Whether it has a listening socket at this address of its table.
+    fn listens_on(&self, host: &str, port: u16) -> bool;
 
     /// Ports and routes that do not work.
     fn problems(&self) -> Vec<String>;
@@ -43,6 +46,10 @@ pub trait ProxyHandle: Send + Sync {
 impl ProxyHandle for Proxy {
     fn run(&self, tables: watch::Receiver<Arc<Table>>) -> BoxFuture<'static, ()> {
         Box::pin(Proxy::run(self.clone(), tables))
+    }
+
+    fn listens_on(&self, host: &str, port: u16) -> bool {
+        Proxy::listens_on(self, host, port)
     }
 
     fn problems(&self) -> Vec<String> {

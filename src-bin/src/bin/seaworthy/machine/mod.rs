@@ -13,7 +13,7 @@ use cli::daemons::machine::{Join, Leave, Machine};
 use cli::daemons::worker::WorkerOptions;
 use cli::{Context, Error, Exit, HostCommand};
 use identity::token::Invitation;
-use machine::{Agent, Host, Record, Setup, file_error};
+use machine::{Agent, Host, Interface, Record, Setup, file_error};
 use processes::Processes;
 use rt::net::BoxFuture;
 use rt::{Env, TaskGroup};
@@ -209,6 +209,10 @@ impl Host for LocalHost {
         network::own_address()
     }
 
+    fn interfaces(&self) -> Vec<Interface> {
+        network::interfaces()
+    }
+
     fn address_towards(&self, manager: &str) -> Option<IpAddr> {
         network::address_towards(manager)
     }
@@ -246,6 +250,21 @@ impl Host for LocalHost {
                 TokenRole::Worker => Signal::QUIT,
             };
             self.processes.stop_node(role, signal).await;
+            Ok(())
+        })
+    }
+
+    fn restart<'a>(&'a mut self, record: &'a Record) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let manager = record.is_manager.then_some(TokenRole::Manager);
+            for role in manager.into_iter().chain([TokenRole::Worker]) {
+                if record.uses_systemd {
+                    systemd::restart(role)?;
+                } else {
+                    self.processes.stop_node(role, Signal::TERM).await;
+                    self.processes.start(role, record)?;
+                }
+            }
             Ok(())
         })
     }

@@ -1,24 +1,40 @@
 //! The address of this machine, from the kernel's routes.
 
+use machine::Interface;
 use rustix::net::{AddressFamily, SocketType, connect, getsockname, socket};
-use std::collections::BTreeSet;
+use serde_json::Value;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::process::Command;
 
 /// An address for documents (RFC 5737), to which only the default route leads.
 const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 
-/// The address of the default route. Without one, that of the only network.
+/// The address of the default route.
 pub(super) fn own_address() -> Option<IpAddr> {
-    let towards = |address: Ipv4Addr| source((address, 1).into());
-    if let Some(address) = towards(ELSEWHERE) {
-        return Some(address);
+    source((ELSEWHERE, 1).into())
+}
+
+/// Empty without the program `ip`.
+pub(super) fn interfaces() -> Vec<Interface> {
+    let arguments = ["-json", "-details", "address", "show", "up"];
+    let output = ["ip", "/usr/sbin/ip", "/sbin/ip"]
+        .iter()
+        .find_map(|program| Command::new(program).args(arguments).output().ok());
+    let links = output.and_then(|output| serde_json::from_slice::<Vec<Value>>(&output.stdout).ok());
+
+    let mut found = Vec::new();
+    for link in links.unwrap_or_default() {
+        let addresses = link["addr_info"].as_array().into_iter().flatten();
+        for address in addresses.filter(|it| it["family"] == "inet" && it["scope"] == "global") {
+            let parsed = address["local"].as_str().and_then(|it| it.parse().ok());
+            found.extend(parsed.map(|address| Interface {
+                name: link["ifname"].as_str().unwrap_or_default().to_owned(),
+                address,
+                is_bridge: link["linkinfo"]["info_kind"] == "bridge",
+            }));
+        }
     }
-    let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
-    let found = BTreeSet::from_iter(routes.lines().filter_map(|line| {
-        let network = u32::from_str_radix(line.split_whitespace().nth(1)?, 16).ok()?;
-        towards(Ipv4Addr::from_bits(u32::from_be(network) | 1))
-    }));
-    found.first().copied().filter(|_| found.len() == 1)
+    found
 }
 
 pub(super) fn address_towards(manager: &str) -> Option<IpAddr> {

@@ -54,6 +54,12 @@ pub(super) fn start(role: TokenRole, record: &Record) -> Result<(), Error> {
     )
 }
 
+/// Does not wait, because the caller may be a part of the unit.
+pub(super) fn restart(role: TokenRole) -> Result<(), Error> {
+    let unit = format!("seaworthy-{role}.service");
+    run("systemctl", &["restart", "--no-block", &unit])
+}
+
 /// The units outlive a lost data directory, and fill the new one with files of no cluster, or of an
 /// empty one. Units that were set up by hand, and a worker that has joined, are left alone.
 pub(super) fn clear_leftovers(dir: &Path, now_ms: u64) -> Result<(), Error> {
