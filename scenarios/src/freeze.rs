@@ -51,18 +51,21 @@ impl Freeze {
 /// The availability checker has no excuse for them: to require that they are survived, delete a
 /// row.
 pub const NOT_FROZEN: &[(&str, &str)] = &[
-    ("disk_stall", HALF_BROKEN),
-    ("log_stall", HALF_BROKEN),
-    ("store_stall", HALF_BROKEN),
-    ("disk_slow", HALF_BROKEN),
-    ("disk_sync_error", HALF_BROKEN),
-    ("connection_table_full", HALF_BROKEN),
-    ("lose_responses", HALF_BROKEN),
-    ("delay_messages", HALF_BROKEN),
-    ("executor_fails", HALF_BROKEN),
+    ("disk_stall", SLOW_DISK),
+    ("log_stall", SLOW_DISK),
+    ("store_stall", SLOW_DISK),
+    ("disk_slow", SLOW_DISK),
+    (
+        "disk_sync_error",
+        "a single error does not make a machine unfit",
+    ),
+    ("lose_responses", LOSSY_NETWORK),
+    ("delay_messages", LOSSY_NETWORK),
+    ("executor_fails", "no probe starts a task"),
 ];
 
-const HALF_BROKEN: &str = "a machine counts as healthy while its heartbeats arrive";
+const SLOW_DISK: &str = "a disk that stalls cannot be told from an overloaded one";
+const LOSSY_NETWORK: &str = "a machine is fit while some of its connections work";
 
 impl Action {
     /// Whether a freeze makes this fault last, if it has a duration.

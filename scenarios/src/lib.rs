@@ -31,7 +31,8 @@ pub use procedure::Procedure;
 pub use registry::{all, find, with_handbook_page};
 pub use sites::{Incident, Sites};
 pub use step::{
-    Action, Crash, CutDirection, CutShape, Remedy, Step, StorageCrash, Target, TokenKind, Trigger,
+    Action, Crash, CutDirection, CutShape, GrayFailure, Remedy, Step, StorageCrash, Target,
+    TokenKind, Trigger,
 };
 pub use streams::{Replica, Streams, Topic};
 pub use sweep::{Cost, Costs, Sweep};

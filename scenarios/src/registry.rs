@@ -48,6 +48,7 @@ const FILES: &[(&str, &str)] = files![
     "calls-task-crash",
     "calls-worker-lost",
     "floating-ip",
+    "gray-failure",
     "calls-pool-reset",
     "calls-link-cut",
     "calls-without-managers",

@@ -230,6 +230,14 @@ pub enum Action {
         /// Duration, seconds.
         for_s: Span,
     },
+    /// A machine is half broken, while its worker keeps running.
+    GrayFailure {
+        who: Target,
+        /// What is broken; a seed chooses one.
+        how: Vec<GrayFailure>,
+        /// Duration, seconds.
+        for_s: Span,
+    },
     /// Connections to a machine are reset at the moment it responds to a request.
     LoseResponses {
         who: Target,
@@ -659,6 +667,20 @@ pub enum StorageCrash {
     Hang,
     /// It is killed, and loses its directory with all replicas.
     Wipe,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GrayFailure {
+    /// As the step `connection_table_full`.
+    NoConnections,
+    /// Packets above 1,400 bytes vanish between it and the other machines.
+    LargePacketsLost,
+    /// The interface with its public address and the floating IP is down.
+    PublicLinkDown,
+    ReadOnlyDisk,
+    /// Its proxy does not respond, and cannot be replaced.
+    HungProxy,
 }
 
 /// Shape of a network cut.

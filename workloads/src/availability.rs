@@ -6,6 +6,7 @@
 
 use crate::injected::{CLUSTER, Fault, FaultKind, InjectedFaults};
 use rt::TimeScale;
+use scenarios::GrayFailure;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -16,6 +17,10 @@ pub const GRACE: Duration = Duration::from_secs(4);
 const ELECTION: Duration = Duration::from_secs(2);
 /// From the loss of a machine until its tasks and its floating IP serve elsewhere.
 const FAILOVER: Duration = Duration::from_secs(5);
+/// From the beginning of a gray failure until the probes have found it.
+const GRAY_DETECTION: Duration = Duration::from_secs(5);
+/// The same if it shows only on some calls.
+const SLOW_GRAY_DETECTION: Duration = Duration::from_secs(10);
 /// An election, and then the proxies' probes of managers.
 const BUILTIN_FAILOVER: Duration = Duration::from_secs(5);
 /// A replica that has lost its data has it back after this time without further faults.
@@ -39,6 +44,8 @@ pub struct Layout {
     pub time_scale: TimeScale,
     /// `workers.down_after_ms`, as the managers have it.
     pub down_after: Duration,
+    /// Whether the feature level has allowed probes between machines from the start.
+    pub has_probes: bool,
 }
 
 /// What a request needs.
@@ -68,6 +75,9 @@ impl Request {
         use FaultKind::*;
         match (self, kind) {
             (_, WrongClock) => false,
+            (Request::Call(call), Gray(GrayFailure::PublicLinkDown)) => call.entry.is_none(),
+            (_, Gray(GrayFailure::PublicLinkDown)) => false,
+            (Request::Keys { .. } | Request::Records { .. }, Gray(GrayFailure::HungProxy)) => false,
             (Request::Call(call), StorageDown | ReplicaLoss) => {
                 call.volume == Some(Volume::Replicated)
             }
@@ -139,9 +149,13 @@ impl Situation<'_> {
             return Promise::Always;
         }
 
-        let Some(downtime) = self.documented_downtime(request) else {
+        let (Some(detection), Some(failover)) = (
+            self.gray_detection_time(request),
+            self.documented_downtime(request),
+        ) else {
             return Promise::None;
         };
+        let downtime = detection + failover;
         let is_relevant = |fault: &Fault| request.depends_on(&fault.kind);
         let changed = self.faults.last_change_of(self.now, is_relevant);
         if !matches!(request, Request::Deployment | Request::Call(_)) {
@@ -175,9 +189,32 @@ impl Situation<'_> {
         }
 
         let disturbs = |fault: &Fault| {
-            call.lease.is_some() || hosts.iter().any(|host| fault.disturbs_tasks_on(host))
+            let is_public = fault.kind == FaultKind::Gray(GrayFailure::PublicLinkDown);
+            call.lease.is_some()
+                || is_public && call.entry.is_none()
+                || hosts.iter().any(|host| fault.disturbs_tasks_on(host))
         };
         !self.faults.iter().any(disturbs)
+    }
+
+    /// The time until the cluster knows of the gray failure that affects `request`, if there is
+    /// one. None if it may never know: a verdict needs two other machines without faults.
+    fn gray_detection_time(&self, request: &Request) -> Option<Duration> {
+        let gray = self.active().find_map(|fault| match fault.kind {
+            FaultKind::Gray(how) if request.depends_on(&fault.kind) => Some(how),
+            _ => None,
+        });
+        let Some(how) = gray else {
+            return Some(Duration::ZERO);
+        };
+
+        let time = match how {
+            GrayFailure::LargePacketsLost | GrayFailure::ReadOnlyDisk => SLOW_GRAY_DETECTION,
+            _ => GRAY_DETECTION,
+        };
+        let can_judge =
+            self.layout.has_probes && self.active().count() == 1 && self.layout.workers.len() >= 3;
+        can_judge.then(|| self.layout.time_scale.of(time))
     }
 
     /// The time from the last change of the faults until `request` is served.
@@ -231,10 +268,14 @@ impl Situation<'_> {
             Some(Volume::Local { host }) if self.is_good(host) && self.has_working_disk(host) => {}
             Some(Volume::Replicated) if self.has_volume_quorum() => {
                 downtime += scale.of(VOLUME_LEASE);
-                if self
-                    .active()
-                    .any(|fault| fault.kind == FaultKind::StorageDown)
-                {
+                let hits_storage = |fault: &Fault| {
+                    use GrayFailure::{LargePacketsLost, ReadOnlyDisk};
+                    matches!(
+                        fault.kind,
+                        FaultKind::StorageDown | FaultKind::Gray(LargePacketsLost | ReadOnlyDisk)
+                    )
+                };
+                if self.active().any(hits_storage) {
                     downtime += scale.of(STORAGE_TIMEOUT);
                 }
             }
@@ -366,7 +407,14 @@ impl Situation<'_> {
 
     /// Whether tasks can be placed on `host`, and stay there.
     fn is_good(&self, host: &str) -> bool {
-        self.is_managed(host) && !self.has(host, &FaultKind::Drained)
+        self.is_managed(host) && !self.has(host, &FaultKind::Drained) && !self.is_unfit(host)
+    }
+
+    /// Whether `host` has a gray failure that affects its tasks.
+    fn is_unfit(&self, host: &str) -> bool {
+        let is_gray = |fault: &Fault| matches!(fault.kind, FaultKind::Gray(_));
+        self.active()
+            .any(|fault| is_gray(fault) && fault.disturbs_tasks_on(host))
     }
 
     /// Whether the worker on `host` runs, and reaches the leader through some manager.
@@ -407,6 +455,7 @@ impl Situation<'_> {
         self.manager_runs(host)
             && !self.has(host, &FaultKind::Impaired)
             && !self.has(host, &FaultKind::LossyNetwork)
+            && (!self.is_unfit(host) || self.has(host, &FaultKind::Gray(GrayFailure::HungProxy)))
             && emptied.all(|other| other != host)
     }
 
@@ -464,6 +513,7 @@ mod tests {
             workers: machines,
             time_scale: TimeScale::default(),
             down_after: DOWN_AFTER,
+            has_probes: true,
         };
         let mut injected = InjectedFaults::default();
         for (host, kind) in faults {
@@ -517,6 +567,19 @@ mod tests {
         assert_eq!(promise(&alone, &call(Some(local))), Promise::None);
         let drained = [full, ("n1", Drained)];
         assert_ne!(promise(&drained, &call(None)), Promise::None);
+    }
+
+    #[test]
+    fn a_gray_failure_is_survived_only_alone() {
+        let gray = || ("n1", Gray(GrayFailure::NoConnections));
+        let due = Promise::From(FAULT_AT + GRAY_DETECTION + FAILOVER);
+        assert_eq!(promise(&[gray()], &call(None)), due);
+        let faults = [gray(), ("n3", WorkerDown)];
+        assert_eq!(promise(&faults, &call(None)), Promise::None);
+
+        let public = [("n1", Gray(GrayFailure::PublicLinkDown))];
+        assert_eq!(promise(&public, &call(None)), Promise::Always);
+        assert_eq!(promise(&public, &Request::Call(Call::default())), due);
     }
 
     #[test]

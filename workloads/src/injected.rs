@@ -4,6 +4,7 @@
 //! checker is looking for, so no checker asks it.
 
 use crate::nemesis::Period;
+use scenarios::GrayFailure;
 use std::time::Duration;
 
 /// How long after its end a fault can still make the cluster act. A verdict on a machine can be
@@ -26,8 +27,10 @@ pub enum FaultKind {
     CutTo(String),
     /// The disk stalls, fails or is full, so that its manager may not count for a quorum.
     Impaired,
-    /// The host loses or delays messages, or accepts no connections.
+    /// The host loses or delays messages.
     LossyNetwork,
+    /// The machine is half broken.
+    Gray(GrayFailure),
     /// No task can start there.
     ExecutorDown,
     /// Its clock has jumped, is frozen, or drifts.
@@ -72,6 +75,7 @@ impl Fault {
             FaultKind::ManagerDown
             | FaultKind::ManagerDataLoss
             | FaultKind::ControlPlane
+            | FaultKind::Gray(GrayFailure::PublicLinkDown)
             | FaultKind::WrongClock => false,
             FaultKind::CutTo(other) => self.host == host || other == host,
             _ => self.host == host,
@@ -140,6 +144,13 @@ impl InjectedFaults {
             .any(|fault| fault.overlaps(recently) && fault.disturbs_tasks_on(host))
     }
 
+    /// As [`InjectedFaults::explains_failover`], for the floating IP.
+    pub fn explains_address_move(&self, host: &str, at: Duration) -> bool {
+        let recently = (at.saturating_sub(AFTERMATH), at);
+        let public_link = FaultKind::Gray(GrayFailure::PublicLinkDown);
+        self.explains_failover(host, at) || self.had(host, &public_link, recently)
+    }
+
     /// Whether `host` is drained or shut down at the time `at`, and nothing else is wrong.
     pub fn has_only_planned(&self, host: &str, at: Duration) -> bool {
         use FaultKind::{Drained, Maintenance, ManagerDown, WorkerDown};
@@ -168,6 +179,7 @@ impl InjectedFaults {
         let mut faults = self.iter().filter(|fault| fault.overlaps(period));
         faults.any(|fault| match fault.kind {
             FaultKind::CutTo(_) => fault.disturbs_tasks_on(host),
+            FaultKind::Gray(how) => how != GrayFailure::ReadOnlyDisk,
             FaultKind::LossyNetwork => true,
             _ => false,
         })

@@ -457,6 +457,7 @@ pub fn not_converged(
     is_off: impl Fn(&str) -> bool,
 ) -> Vec<String> {
     let mut wrong = unconverged_services(cluster);
+    let minute = |log_ms| cluster.fleet.view.calendar.date_ms(log_ms) / 60_000;
     for job in cluster.fleet.view.services.values() {
         let (spec, tasks) = (&job.current.spec, || {
             cluster.fleet.view.tasks.of_service(job.id)
@@ -466,7 +467,7 @@ pub fn not_converged(
             .fold(job.rollout.started_ms, u64::max);
         if spec.schedule.as_deref() == Some("* * * * *")
             && spec.labels.contains_key(UNSTABLE)
-            && last_ms / 60_000 < cluster.newest_ms() / 60_000
+            && minute(last_ms) < minute(cluster.newest_ms())
             && tasks().all(|task| task.state.is_end())
         {
             wrong.push(format!("the next run of {} is overdue", spec.name));

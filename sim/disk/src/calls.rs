@@ -57,6 +57,18 @@ fn op<'a>(kind: OpKind, name: &'static str, path: &'a str, offset: u64, len: u64
     }
 }
 
+impl Op<'_> {
+    pub(crate) fn needs_write_access(&self) -> bool {
+        // The offset of an `open` holds its flags.
+        let write_flags = (libc::O_WRONLY | libc::O_RDWR | libc::O_CREAT) as u64;
+        match self.kind {
+            OpKind::Open => self.offset & write_flags != 0,
+            OpKind::Read | OpKind::Metadata => false,
+            OpKind::Write | OpKind::Sync | OpKind::Resize | OpKind::Name => true,
+        }
+    }
+}
+
 fn range_end(at: i64, len: i64) -> Res<u64> {
     let end = at.checked_add(len).filter(|_| at >= 0 && len > 0);
     Ok(end.ok_or(EINVAL)? as u64)

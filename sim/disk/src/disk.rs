@@ -81,6 +81,8 @@ pub(crate) struct Disk {
     pub(crate) mounts: BTreeMap<Vec<String>, usize>,
     /// Every call fails with EIO: the power is off, or the disk was frozen.
     pub(crate) frozen: bool,
+    /// Every call that would change the disk fails with EROFS.
+    pub(crate) is_read_only: bool,
     /// The power failed or the process was killed, and `power_on` was not called since.
     pub(crate) down: bool,
     pub(crate) inodes: BTreeMap<Ino, Inode>,
@@ -117,6 +119,7 @@ impl Disk {
             owned_dirs: BTreeMap::new(),
             mounts: BTreeMap::new(),
             frozen: false,
+            is_read_only: false,
             down: false,
             inodes: BTreeMap::new(),
             log: NameLog::default(),

@@ -315,6 +315,11 @@ impl DiskHandle {
         self.with(|d| d.faults.add(rule));
     }
 
+    /// As ext4 after an I/O error: calls that would change the disk fail with EROFS.
+    pub fn set_read_only(self, is_read_only: bool) {
+        self.with(|d| d.is_read_only = is_read_only);
+    }
+
     /// Removes planned faults and rules. Damage remains.
     pub fn clear_faults(self) {
         self.with(|d| d.faults.clear());

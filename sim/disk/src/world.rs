@@ -254,6 +254,9 @@ impl Inner {
         if self.disks[disk].frozen || dead {
             return Err(EIO);
         }
+        if self.disks[disk].is_read_only && op.needs_write_access() {
+            return Err(libc::EROFS);
+        }
         let now = self.caller_time();
         let d = &mut self.disks[disk];
         let wait = d.latency.wait_for_file(op.path, now);

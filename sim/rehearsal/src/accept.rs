@@ -78,6 +78,7 @@ fn is_named(cluster: &Blueprint, row: &OutageResult, effect: &Effect) -> bool {
         | Fault::Reboot(name)
         | Fault::CutMachine(name)
         | Fault::FullDisk(name)
+        | Fault::Gray(_, name)
         | Fault::LostDisk(name) => has(name),
         Fault::Zone(zone) | Fault::CutZone(zone) => has(&format!("zone={zone}")),
         Fault::Leader => effect.facts.iter().any(

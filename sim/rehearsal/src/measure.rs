@@ -1,7 +1,7 @@
 //! The figures of one run, from what callers and machines have recorded.
 
 use crate::layout::{Partition, pending};
-use crate::{Damage, DataAtRisk, Downtime, Fact, Layout, Stage, StagedService, Subject};
+use crate::{Damage, DataAtRisk, Downtime, Fact, GrayFault, Layout, Stage, StagedService, Subject};
 use serde::{Deserialize, Serialize};
 use service::status::Phase;
 use state::ClusterState;
@@ -271,9 +271,11 @@ impl Evidence<'_> {
                     "What {label} does on a full disk is not simulated: all its requests are assumed to fail."
                 ));
             }
+            reasons.extend(self.unknown_in_gray_failure(service));
             for server in &service.may_need {
                 // Without a caller, no request to it crosses a cut link.
-                let is_cut = !self.damage.links.is_empty() && is_hit(server);
+                let has_bad_path = !self.damage.links.is_empty() || !self.damage.gray.is_empty();
+                let is_cut = has_bad_path && is_hit(server);
                 if is_cut || self.failed_calls(server) > 0 {
                     let label = self.stage.label(server);
                     reasons.push(format!(
@@ -289,6 +291,31 @@ impl Evidence<'_> {
             }
         }
         reasons
+    }
+
+    fn unknown_in_gray_failure(&self, service: &StagedService) -> Option<String> {
+        let label = self.stage.label(&service.spec.name);
+        let machines = self.layout.machines_of(&service.spec.name);
+        let has_read_only_disk =
+            |machine: &String| self.damage.has(GrayFault::ReadOnlyDisk, machine);
+
+        if self
+            .damage
+            .gray
+            .iter()
+            .any(|(how, _)| *how == GrayFault::Mtu)
+        {
+            Some(
+                "Simulated requests are small, so lost large packets do not affect them."
+                    .to_owned(),
+            )
+        } else if !service.spec.volumes.is_empty() && machines.iter().any(has_read_only_disk) {
+            Some(format!(
+                "What {label} does on a read-only disk is not simulated."
+            ))
+        } else {
+            None
+        }
     }
 
     fn away(&self, machines: &[String]) -> Vec<String> {

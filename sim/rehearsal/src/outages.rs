@@ -1,6 +1,6 @@
 //! Which outages a cluster gets, their names, and the machines that they hit.
 
-use crate::{Fault, Ingress, Layout, Outage, Stage};
+use crate::{Fault, GrayFault, Ingress, Layout, Outage, Stage};
 use blueprint::Machine;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -10,7 +10,43 @@ const SAMPLES_MAX: usize = 3;
 const FORMS: &str = "machine:NAME, freeze:MACHINE, reboot:MACHINE, \
     zone:NAME, leader, majority, managers, cut:MACHINE, \
     cut-zone:NAME, link:MACHINE,MACHINE, full-disk:MACHINE, lost-disk:MACHINE, rollout:SERVICE, \
-    several joined by +, or a kind alone, such as machine or pairs";
+    no-connections:MACHINE, public-link:MACHINE, mtu:MACHINE, read-only-disk:MACHINE, \
+    hung-proxy:MACHINE, several joined by +, or a kind alone, such as machine or pairs";
+
+impl GrayFault {
+    const ALL: [GrayFault; 5] = [
+        GrayFault::NoConnections,
+        GrayFault::PublicLink,
+        GrayFault::Mtu,
+        GrayFault::ReadOnlyDisk,
+        GrayFault::HungProxy,
+    ];
+
+    fn kind(self) -> &'static str {
+        match self {
+            GrayFault::NoConnections => "no-connections",
+            GrayFault::PublicLink => "public-link",
+            GrayFault::Mtu => "mtu",
+            GrayFault::ReadOnlyDisk => "read-only-disk",
+            GrayFault::HungProxy => "hung-proxy",
+        }
+    }
+
+    fn title(self, machine: &str) -> String {
+        match self {
+            GrayFault::NoConnections => format!("machine {machine} drops new connections"),
+            GrayFault::PublicLink => format!("the public link of {machine} fails"),
+            GrayFault::Mtu => format!("machine {machine} loses large packets"),
+            GrayFault::ReadOnlyDisk => format!("the disk of {machine} turns read-only"),
+            GrayFault::HungProxy => format!("the proxy of {machine} hangs"),
+        }
+    }
+
+    /// Only the clients of a floating IP use a public link in a rehearsal.
+    fn applies_to(self, stage: &Stage) -> bool {
+        self != GrayFault::PublicLink || matches!(stage.ingress, Ingress::FloatingIp { .. })
+    }
+}
 
 impl Fault {
     /// Kind, argument and title.
@@ -33,6 +69,7 @@ impl Fault {
             ),
             Fault::FullDisk(it) => ("full-disk", it.clone(), format!("the disk of {it} is full")),
             Fault::LostDisk(it) => ("lost-disk", it.clone(), format!("the disk of {it} is lost")),
+            Fault::Gray(how, it) => (how.kind(), it.clone(), how.title(it)),
             Fault::Rollout(it) => (
                 "rollout",
                 it.clone(),
@@ -57,7 +94,15 @@ impl Fault {
         };
         let machine = |name| one_of("machine", names(&stage.blueprint.machines), name);
         let zone = |name| one_of("zone", zones(stage), name);
-        Ok(match text.split_once(':').unwrap_or((text, "")) {
+        let (kind, argument) = text.split_once(':').unwrap_or((text, ""));
+        if let Some(how) = GrayFault::ALL.into_iter().find(|how| how.kind() == kind) {
+            if !how.applies_to(stage) {
+                return Err(format!("{kind} needs a floating IP: add --floating-ip"));
+            }
+            return Ok(Fault::Gray(how, machine(argument)?));
+        }
+
+        Ok(match (kind, argument) {
             ("leader", "") => Fault::Leader,
             ("majority", "") => Fault::Majority,
             ("managers", "") => Fault::Managers,
@@ -204,6 +249,7 @@ fn list(stage: &Stage, layout: &Layout, is_complete: bool) -> Vec<Outage> {
     faults.extend(links.into_iter().map(|(a, b)| Fault::CutLink(a, b)));
     let full = BTreeSet::from_iter(samples.iter().chain(layout.volumes.values()));
     faults.extend(full.into_iter().cloned().map(Fault::FullDisk));
+    faults.extend(gray_faults(stage, &busiest[0], is_complete));
     faults.extend(with_data.into_iter().map(Fault::LostDisk));
     faults.extend(
         stage
@@ -216,6 +262,24 @@ fn list(stage: &Stage, layout: &Layout, is_complete: bool) -> Vec<Outage> {
         .chain(pairs(stage, &busiest))
         .map(Outage::of)
         .collect()
+}
+
+/// Unless `is_complete`, the most common ones, each on the machine where it hurts most.
+fn gray_faults(stage: &Stage, busiest: &str, is_complete: bool) -> Vec<Fault> {
+    let workers = names(stage.workers());
+    let mut faults = Vec::new();
+    if is_complete {
+        for how in GrayFault::ALL.into_iter().filter(|it| it.applies_to(stage)) {
+            faults.extend(workers.iter().map(|name| Fault::Gray(how, name.clone())));
+        }
+    } else if workers.len() > 1 {
+        faults.push(Fault::Gray(GrayFault::NoConnections, busiest.to_owned()));
+        faults.push(Fault::Gray(GrayFault::ReadOnlyDisk, busiest.to_owned()));
+        if let Ingress::FloatingIp { holder } = &stage.ingress {
+            faults.push(Fault::Gray(GrayFault::PublicLink, holder.clone()));
+        }
+    }
+    faults
 }
 
 /// The links that requests cross. A proxy prefers the replicas on its own machine.
@@ -317,6 +381,7 @@ pub struct Damage {
     pub islands: Vec<Vec<String>>,
     pub links: Vec<(String, String)>,
     pub full: BTreeSet<String>,
+    pub gray: Vec<(GrayFault, String)>,
     /// The services that get a bad version.
     pub rollouts: BTreeSet<String>,
 }
@@ -342,6 +407,7 @@ impl Damage {
                 Fault::CutZone(zone) => damage.islands.push(in_zone(stage, &zone)),
                 Fault::CutLink(a, b) => damage.links.push((a, b)),
                 Fault::FullDisk(name) => damage.full.extend([name]),
+                Fault::Gray(how, name) => damage.gray.push((how, name)),
                 Fault::LostDisk(name) => damage.lost.extend([name]),
                 Fault::Rollout(name) => damage.rollouts.extend([name]),
             }
@@ -358,7 +424,19 @@ impl Damage {
     /// Whether any fault involves this machine.
     pub(crate) fn touches(&self, machine: &str) -> bool {
         let is_cut = self.links.iter().any(|(a, b)| a == machine || b == machine);
-        is_cut || self.is_away(machine) || self.full.contains(machine)
+        let is_gray = self.gray.iter().any(|(_, name)| name == machine);
+        is_cut || is_gray || self.is_away(machine) || self.full.contains(machine)
+    }
+
+    pub(crate) fn has(&self, how: GrayFault, machine: &str) -> bool {
+        self.gray.contains(&(how, machine.to_owned()))
+    }
+
+    /// Whether the health check of a load balancer fails on this machine.
+    pub fn fails_health_check(&self, machine: &str) -> bool {
+        self.is_away(machine)
+            || self.has(GrayFault::NoConnections, machine)
+            || self.has(GrayFault::HungProxy, machine)
     }
 
     /// Whether callers cannot reach this machine.

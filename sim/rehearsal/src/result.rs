@@ -96,10 +96,25 @@ pub enum Fault {
     CutLink(String, String),
     /// The disk of this machine has no free space.
     FullDisk(String),
+    /// This machine is half broken, while its worker keeps sending heartbeats.
+    Gray(GrayFault, String),
     /// This machine loses power and its disk. It does not come back.
     LostDisk(String),
     /// This service gets a version whose processes never answer, and never pass a health check.
     Rollout(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GrayFault {
+    /// Open connections work, but new ones fail in both directions.
+    NoConnections,
+    /// The interface with the floating IP is down. The cluster uses another one.
+    PublicLink,
+    /// Large packets vanish between it and the other machines.
+    Mtu,
+    ReadOnlyDisk,
+    HungProxy,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -364,6 +364,7 @@ impl KnownWorker {
             reports: 0,
             authority: 0,
             cannot_save: false,
+            probes: Default::default(),
         });
         call.into_parts()
     }

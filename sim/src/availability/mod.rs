@@ -332,6 +332,7 @@ impl Checker {
             workers: cluster.worker_names(),
             time_scale: plan.time_scale(),
             down_after: plan.down_after().unwrap_or(plan.knobs.worker_down),
+            has_probes: !plan.two_versions,
         };
         let elected = cluster.recorder.last_election();
         let now = cluster.recorder.now();

@@ -58,7 +58,7 @@ impl Cluster {
             .with(name, |host| *host.address.get_or_insert_with(next))
     }
 
-    /// Gives a machine without power another IP address.
+    /// Gives a machine another IP address.
     pub(crate) fn change_address(&self, name: &str) {
         self.world.network.remove_address(self.address_of(name));
         self.hosts.with(name, |host| host.address = None);
@@ -259,6 +259,26 @@ impl Host for SimHost {
             stopping.await.ok();
             Ok(())
         })
+    }
+
+    fn restart<'a>(&'a mut self, record: &'a Record) -> BoxFuture<'a, Result<(), Error>> {
+        let (mut host, record) = (SimHost::new(&self.cluster, &self.name), record.clone());
+        let node = self.cluster.tasks_node.as_ref();
+
+        // The supervisor finishes this after the caller has ended with its worker.
+        let restarting = spawn_on(node.expect("machines have workers"), async move {
+            let (cluster, name) = (host.cluster.clone(), host.name.clone());
+            let work = async {
+                let manager = record.is_manager.then_some(TokenRole::Manager);
+                for role in manager.into_iter().chain([TokenRole::Worker]) {
+                    cluster.disable(&host.process(role)).await;
+                    host.start(role, &record)?;
+                }
+                Ok(())
+            };
+            while_powered(&cluster, &name, Box::pin(work)).await
+        });
+        Box::pin(async move { restarting.await.unwrap_or(Ok(())) })
     }
 
     fn check(&mut self) -> Result<(), Error> {

@@ -112,6 +112,12 @@ impl Operator {
                 self.model.manager_count = MANAGERS;
             }
             Reboot => self.reboot(any).await?,
+            ChangeAddress if self.rng.random_bool(0.5) => {
+                cluster.change_address(any);
+                recorder.timed_fault(any, FaultKind::NewAddress, Duration::ZERO);
+                self.wait_until_moved(any).await?;
+                recorder.sometimes("a running machine followed its new address");
+            }
             ChangeAddress => {
                 self.power_off(any).await;
                 cluster.change_address(any);
@@ -155,6 +161,20 @@ impl Operator {
         within(STEP_MAX, async || {
             self.model.check_restored(&self.cluster, false)?;
             self.model.check_responses(&self.cluster).await
+        })
+        .await
+    }
+
+    /// Waits until the worker `name` has registered with the machine's current address.
+    async fn wait_until_moved(&self, name: &str) -> Result<(), Failure> {
+        let prefix = format!("{}:", self.cluster.address_of(name));
+        within(STEP_MAX, async || {
+            let state = newest(&self.cluster);
+            let worker = state.fleet.worker(name);
+            match worker.and_then(|worker| state.fleet.worker_details.get(&worker.id)) {
+                Some(details) if details.address.starts_with(&prefix) => Ok(()),
+                _ => Err(failure!("{name} has not followed its new address")),
+            }
         })
         .await
     }

@@ -1,9 +1,10 @@
 //! Injects faults into simulated nodes, and cleans up after them. [`schedule`] decides
-//! when. Faults are also in [`disks`], [`network`] and [`volumes`], and what operators do in
-//! [`commands`].
+//! when. Faults are also in [`disks`], [`gray`], [`network`] and [`volumes`], and what operators
+//! do in [`commands`].
 
 mod commands;
 mod disks;
+mod gray;
 mod network;
 mod schedule;
 mod volumes;
@@ -22,7 +23,7 @@ use crate::trace::timeline::FaultKind;
 use crate::traffic;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use scenarios::{Action, Crash, Target, Topic};
+use scenarios::{Action, Crash, GrayFailure, Target, Topic};
 use simdisk::{CrashMode, Fault, OpKind, Rule, Stall, disk};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -248,7 +249,13 @@ impl Faults {
                 self.cut(vec![who, from], flow, span(for_s, 1)).await;
             }
             Action::ConnectionTableFull { who, for_s } => {
-                self.fill_tables(self.resolve_target(who), span(for_s, 0))
+                let how = GrayFailure::NoConnections;
+                self.break_partly(self.resolve_target(who), how, span(for_s, 0))
+                    .await;
+            }
+            Action::GrayFailure { who, how, for_s } => {
+                let how = *planned.pick(how, 0);
+                self.break_partly(self.resolve_target(who), how, span(for_s, 1))
                     .await;
             }
             Action::LoseResponses { who, share, for_s } => {
@@ -607,6 +614,9 @@ impl Faults {
             disk.stall_until(Stall::Everything, 0);
             disk.stall_until(Stall::Files(""), 0);
             disk.slow_down(1, 0);
+            for how in [GrayFailure::ReadOnlyDisk, GrayFailure::HungProxy] {
+                self.cluster.set_gray_failure(&name, how, false);
+            }
             self.cluster.delay_restart(&name, Duration::ZERO);
             self.cluster.resume(&name);
             if self.cluster.is_stopped(&name) {

@@ -115,25 +115,6 @@ impl Faults {
         vec![all, rest]
     }
 
-    /// Fills the connection tables of machines: they accept no new connections for `span`.
-    pub(super) async fn fill_tables(&self, names: Vec<String>, span: Duration) {
-        let network = &self.cluster.world.network;
-        for name in &names {
-            let text = "accepts no new connections: its connection table is full";
-            self.log(name, text.to_owned());
-            self.mark_fault(name, FaultKind::Cut, span, text);
-            self.cluster
-                .recorder
-                .sometimes("a connection table was full");
-            network.fill_table(name);
-        }
-        madsim::time::sleep(span).await;
-        for name in &names {
-            network.empty_table(name);
-            self.log(name, "accepts connections again".to_owned());
-        }
-    }
-
     pub(super) async fn lose_responses(&self, names: Vec<String>, share: f64, span: Duration) {
         let network = &self.cluster.world.network;
         for name in &names {

@@ -1,8 +1,9 @@
 //! Compares early replacement (docs/operate/failover.md) with the real state of the network.
 //!
 //! - `false_failover`: a worker is marked unreachable although a majority could connect to it.
-//! - `given_up_early`: a task with a local volume or a full lease is lost before its worker is
-//!   down.
+//! - `false_verdict`: a machine without a fault is marked unfit.
+//! - `given_up_early`: a task with a local volume is lost before its worker is down, or one with a
+//!   full lease before it is down or unfit.
 //! - `delay_ignored`: a task is replaced within the failover delay of its service.
 
 use crate::cluster::Cluster;
@@ -31,6 +32,7 @@ struct Watch {
     /// Samples in which each manager could not connect, since the worker's last mark.
     silences: BTreeMap<WorkerId, BTreeMap<String, u32>>,
     were_down: BTreeSet<WorkerId>,
+    were_unfit: BTreeSet<WorkerId>,
     were_drained: BTreeSet<WorkerId>,
 }
 
@@ -41,6 +43,7 @@ pub(crate) async fn watch(cluster: Cluster, done: Arc<AtomicBool>) {
         index: 0,
         silences: BTreeMap::new(),
         were_down: BTreeSet::new(),
+        were_unfit: BTreeSet::new(),
         were_drained: BTreeSet::new(),
     };
     let freeze = cluster.plan.freeze.map(|freeze| freeze.end);
@@ -87,10 +90,34 @@ impl Watch {
                 ("node.down", worker) => self.were_down.extend(worker),
                 ("node.drained", worker) => self.were_drained.extend(worker),
                 ("node.unreachable", Some(id)) => self.check_silence(id)?,
+                ("node.unfit", Some(id)) => self.check_verdict(state, id)?,
                 _ => {}
             }
         }
         Ok(())
+    }
+
+    fn check_verdict(&mut self, state: &ClusterState, id: WorkerId) -> Result<(), Failure> {
+        let recorder = &self.cluster.recorder;
+        recorder.sometimes("a machine was marked unfit");
+        self.were_unfit.insert(id);
+        let Some(worker) = state.fleet.view.workers.get(&id) else {
+            return Ok(());
+        };
+
+        let (name, now) = (&worker.name, recorder.now());
+        let is_explained = recorder.injected(|faults| match worker.fitness.tasks {
+            Some(_) => faults.explains_failover(name, now),
+            None => faults.explains_address_move(name, now),
+        });
+        if is_explained {
+            return Ok(());
+        }
+        Err(failure!(
+            FalseFailover,
+            "false_verdict: {name} has no such fault: {:?}",
+            worker.fitness
+        ))
     }
 
     /// A mark can be committed long after its probe, so earlier silences count too.
@@ -122,7 +149,7 @@ impl Watch {
             return Ok(());
         };
         let is_bound = task.volumes.iter().any(|mount| !mount.replicated)
-            || task.needs_lease && task.lease_ms.is_none();
+            || task.needs_lease && task.lease_ms.is_none() && !self.were_unfit.contains(&worker);
         if is_bound && !self.were_down.contains(&worker) {
             return Err(failure!(FalseFailover, "given_up_early: {task:?}"));
         }

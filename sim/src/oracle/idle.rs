@@ -10,6 +10,7 @@ use rt::tasks::Spawner;
 use scenarios::{Failure, failure};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use worker_protocol::probe::REPORTS_MAX;
 
 /// Most idle connections of a process to one port of a peer.
 const POOLED_MAX: usize = 8;
@@ -117,6 +118,7 @@ fn excess(cluster: &Cluster, process: &ProcessName) -> Option<String> {
             _ if place.file().ends_with("manager-api/src/backup.rs") => return None,
             // The worker keeps the outcome of an export for ten minutes.
             _ if place.file().ends_with("worker/src/snapshot/mod.rs") => return None,
+            _ if place.file().ends_with("worker/src/probes/mod.rs") => REPORTS_MAX,
             Some("foundation") => sockets.len(),
             Some("replication") => sockets.len() + 2 * cluster.manager_names().len(),
             Some("streams" | "recovery") => partitions,

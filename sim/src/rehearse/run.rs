@@ -15,8 +15,8 @@ use crate::workers::{self, newest, send_command};
 use futures::future::join_all;
 use madsim::time::sleep;
 use rand::Rng;
-use rehearsal::{CALL_TIMEOUT, Damage, Evidence, Layout, RunResult, Stage};
-use scenarios::Crash;
+use rehearsal::{CALL_TIMEOUT, Damage, Evidence, GrayFault, Layout, RunResult, Stage};
+use scenarios::{Crash, GrayFailure};
 use simdisk::{CrashMode, disk};
 use std::time::Duration;
 use workloads::nemesis::FaultLog;
@@ -73,7 +73,7 @@ async fn run(cluster: &Cluster, trial: &Trial, report: &mut Report) -> Result<Ru
     recorder.log("storm", Level::Story, format!("— {}.", outage.title));
     for machine in stage
         .workers()
-        .filter(|machine| run.damage.is_away(&machine.name))
+        .filter(|machine| run.damage.fails_health_check(&machine.name))
     {
         users.avoid(&machine.name, run.damage.rebooting.contains(&machine.name));
     }
@@ -112,6 +112,16 @@ async fn run(cluster: &Cluster, trial: &Trial, report: &mut Report) -> Result<Ru
     Ok(RunResult { layout, figures })
 }
 
+fn gray_failure(fault: GrayFault) -> GrayFailure {
+    match fault {
+        GrayFault::NoConnections => GrayFailure::NoConnections,
+        GrayFault::PublicLink => GrayFailure::PublicLinkDown,
+        GrayFault::Mtu => GrayFailure::LargePacketsLost,
+        GrayFault::ReadOnlyDisk => GrayFailure::ReadOnlyDisk,
+        GrayFault::HungProxy => GrayFailure::HungProxy,
+    }
+}
+
 struct Run<'a> {
     cluster: &'a Cluster,
     stage: &'a Stage,
@@ -146,6 +156,9 @@ impl Run<'_> {
         }
         for (a, b) in &damage.links {
             cut(a, b);
+        }
+        for (how, host) in &damage.gray {
+            cluster.set_gray_failure(host, gray_failure(*how), true);
         }
         for host in &damage.frozen {
             cluster.pause(host);
@@ -225,6 +238,10 @@ impl Run<'_> {
         }
         for (a, b) in &damage.links {
             recorder.add_fault("net", FaultKind::Cut, period, format!("cut: {a} | {b}"));
+        }
+        for (how, host) in &damage.gray {
+            recorder.add_fault(host, FaultKind::Cut, period, "half broken");
+            cluster.set_gray_failure(host, gray_failure(*how), false);
         }
         cluster.world.network.heal_all();
         for (host, capacity) in &self.capacities {

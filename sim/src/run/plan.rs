@@ -440,8 +440,13 @@ impl Plan {
                     && !matches!(planned.step.action, Action::ClockJump { .. })
             });
         }
+        // The times on a page about gray failures need probes, which need the newest level.
+        let is_gray =
+            |planned: &PlannedStep| matches!(planned.step.action, Action::GrayFailure { .. });
+        let needs_probes = !scenario.symptoms.is_empty() && steps.iter().any(is_gray);
         // The copies would need the next version, too. Scenarios of sites upgrade a standby.
         let two_versions = !is_for_page
+            && !needs_probes
             && machine_operations.is_empty()
             && !generated.standby
             && !generated.backups

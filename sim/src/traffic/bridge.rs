@@ -5,6 +5,7 @@
 //! messages, the packet filter, and UDP.
 
 use super::forwarding::Flows;
+use super::hang::Hang;
 use super::lock;
 use super::proxy_process::ProxyProcess;
 use crate::env::net::{Network, Owner};
@@ -39,6 +40,7 @@ pub(super) struct Bridge {
     pub(super) host: String,
     recorder: Recorder,
     pub(super) flows: Flows,
+    pub(super) hang: Hang,
     pub(super) proxy: Arc<Mutex<Option<ProxyProcess>>>,
     containers: Arc<Mutex<BTreeMap<Ipv4Addr, Container>>>,
 }
@@ -50,6 +52,7 @@ impl Bridge {
             network,
             flows: Flows::new(recorder.clone()),
             recorder,
+            hang: Hang::default(),
             proxy: Arc::default(),
             containers: Arc::default(),
         }
@@ -121,6 +124,9 @@ impl Bridge {
     }
 
     pub(super) async fn serve_tunnel(&self, stream: Stream, from: &str) -> io::Result<()> {
+        while self.hang.is_active() {
+            madsim::time::sleep(OPEN_MAX / 50).await;
+        }
         let process = lock(&self.proxy).clone().filter(|proxy| !proxy.has_ended());
         let process = process.ok_or(ErrorKind::ConnectionRefused)?;
         process.proxy.links.accepted(from);

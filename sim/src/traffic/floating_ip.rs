@@ -13,6 +13,7 @@ use crate::trace::Level;
 use crate::workers::{newest, send_command};
 use rt::TimeScale;
 use scenarios::{Failure, failure};
+use std::net::IpAddr;
 use std::time::Duration;
 use worker::floating_ip::{Addresses, LIFETIME, Outcome, PAUSE_MAX};
 use worker_protocol::floating_ip::{FloatingIp, FloatingIpPhase};
@@ -35,6 +36,7 @@ pub(crate) async fn add(cluster: &Cluster) {
     send_command(
         cluster,
         fleet::Command::FloatingIpAdd {
+            dns_name: None,
             address,
             hook: None,
         },
@@ -95,7 +97,7 @@ pub(crate) fn check_moves(cluster: &Cluster) -> Result<(), Failure> {
 
         // A holder that has been replaced without knowing it announces the address once more.
         let is_explained = cluster.recorder.injected(|faults| {
-            faults.explains_failover(&from, at) || faults.explains_failover(&to, at)
+            faults.explains_address_move(&from, at) || faults.explains_address_move(&to, at)
         });
         if !is_explained {
             return Err(failure!(
@@ -147,12 +149,18 @@ impl Addresses for Kernel {
         Box::pin(async { Ok(()) })
     }
 
+    fn own_address(&self, _: &FloatingIp) -> Option<IpAddr> {
+        Some(self.network.public_address(&self.host))
+    }
+
     fn probe<'a>(&'a self, _: &'a FloatingIp) -> Outcome<'a, bool> {
         Box::pin(async move {
             madsim::time::sleep(self.scale.of(PROBE_WAIT)).await;
             let (network, own) = (&self.network, &self.host);
             let responds = network.floating_holders().iter().any(|other| {
-                other != own && !network.is_blocked(own, other) && !network.is_blocked(other, own)
+                let is_cut =
+                    |from, to| network.is_blocked(from, to) || network.is_public_link_down(from);
+                other != own && !is_cut(own, other) && !is_cut(other, own)
             });
             Ok(responds && self.bug != Some(TrafficBug::NoAddressProbe))
         })

@@ -61,7 +61,7 @@ impl Programs {
         let running = proxy.get_or_insert_with(|| {
             let env = Env {
                 net: Net::new(self.bridge.clone()),
-                spawner: Spawner::default(),
+                spawner: Spawner::new(self.bridge.hang.clone()),
                 ..env.clone()
             };
             ProxyProcess::start(
@@ -71,7 +71,7 @@ impl Programs {
                 self.bug,
                 self.traffic.clone(),
                 self.world.network.clone(),
-                self.bridge.flows.clone(),
+                &self.bridge,
             )
         });
         Arc::new(running.clone())
@@ -141,7 +141,16 @@ impl Programs {
         Ok(())
     }
 
+    pub(crate) fn set_proxy_hung(&self, is_hung: bool) {
+        if is_hung {
+            self.bridge.hang.begin();
+        } else {
+            self.bridge.hang.end();
+        }
+    }
+
     pub fn power_lost(&self) {
+        self.bridge.hang.end();
         if let Some(proxy) = &*lock(&self.bridge.proxy) {
             proxy.kill();
         }

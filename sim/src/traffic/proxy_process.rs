@@ -3,9 +3,11 @@
 //! This takes the place of the crate `bridge`, and passes tables on by the same rules. Not
 //! simulated: the control socket, and the handover of listeners to a new proxy.
 
+use super::bridge::Bridge;
 use super::bugs::TrafficBug;
 use super::floating_ip::Kernel;
 use super::forwarding::Flows;
+use super::hang::Hang;
 use super::{Traffic, lock};
 use crate::env::net::Network;
 use crate::env::task::{spawn, spawn_on};
@@ -22,7 +24,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 use worker::ProxyHandle;
-use worker::floating_ip::Addresses;
+use worker::floating_ip::{Addresses, Nat};
 use workloads::injected::FaultKind;
 
 /// The limit for file descriptors.
@@ -39,6 +41,7 @@ pub(super) struct ProxyProcess {
     traffic: Traffic,
     network: Network,
     flows: Flows,
+    hang: Hang,
     /// The CAs whose certificates its tunnels accept.
     trusted_cas: Arc<Mutex<BTreeSet<Fingerprint>>>,
 }
@@ -51,7 +54,7 @@ impl ProxyProcess {
         bug: Option<TrafficBug>,
         traffic: Traffic,
         network: Network,
-        flows: Flows,
+        bridge: &Bridge,
     ) -> Self {
         let tasks = env.tasks();
         let proxy = Proxy::new(env, &tasks, host.to_owned(), Limits::default());
@@ -72,7 +75,8 @@ impl ProxyProcess {
             host: host.to_owned(),
             traffic,
             network,
-            flows,
+            flows: bridge.flows.clone(),
+            hang: bridge.hang.clone(),
             trusted_cas: Arc::default(),
         }
     }
@@ -154,7 +158,7 @@ impl ProxyHandle for ProxyProcess {
         }));
     }
 
-    fn addresses(&self, env: &Env) -> Option<Arc<dyn Addresses>> {
+    fn addresses(&self, env: &Env, _: Nat) -> Option<Arc<dyn Addresses>> {
         Some(Arc::new(Kernel {
             host: self.host.clone(),
             network: self.network.clone(),
@@ -162,6 +166,11 @@ impl ProxyHandle for ProxyProcess {
             bug: self.bug,
             scale: env.clock.time_scale(),
         }))
+    }
+
+    fn listens_on(&self, host: &str, port: u16) -> bool {
+        // A real worker opens the sockets itself, so it has them although its proxy hangs.
+        self.hang.is_active() || self.proxy.listens_on(host, port)
     }
 
     fn problems(&self) -> Vec<String> {

@@ -59,6 +59,12 @@ impl NetDriver for LeaseTap {
             Ok(Box::new(stream) as Stream)
         })
     }
+
+    /// These connections are probes, which carry no leases.
+    fn connect_from(&self, address: &str, port: u16) -> BoxFuture<'static, io::Result<Stream>> {
+        let (inner, address) = (self.inner.clone(), address.to_owned());
+        Box::pin(async move { inner.connect_from(&address, port).await })
+    }
 }
 
 /// A connection whose received bytes are read.

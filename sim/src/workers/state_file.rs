@@ -53,7 +53,11 @@ fn read(host: &str) -> StateFile {
 
 fn had_disk_fault(host: &str, recorder: &Recorder) -> bool {
     let ever = (Duration::ZERO, recorder.now());
-    recorder.injected(|faults| faults.had(host, &FaultKind::Impaired, ever))
+    let kinds = [
+        FaultKind::Impaired,
+        FaultKind::Gray(scenarios::GrayFailure::ReadOnlyDisk),
+    ];
+    recorder.injected(|faults| kinds.iter().any(|kind| faults.had(host, kind, ever)))
 }
 
 /// A process is about to exist. The next worker must know it, and be able to open its secrets.

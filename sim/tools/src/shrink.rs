@@ -239,6 +239,7 @@ fn length_of(action: &mut Action) -> Option<&mut Span> {
         | Action::ClockFreeze { for_s, .. }
         | Action::DelayMessages { for_s, .. }
         | Action::ConnectionTableFull { for_s, .. }
+        | Action::GrayFailure { for_s, .. }
         | Action::RequestsFail { for_s, .. }
         | Action::Load { for_s, .. }
         | Action::AuthorityDown { for_s }

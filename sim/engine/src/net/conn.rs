@@ -144,6 +144,8 @@ impl Conn {
 pub(super) struct Dial {
     /// It goes to the floating IP.
     pub(super) is_floating: bool,
+    /// It goes to the floating IP, or to the public address of a host.
+    pub(super) is_public: bool,
     /// When the first packet was sent.
     pub(super) started: Duration,
     /// Packets without a response.

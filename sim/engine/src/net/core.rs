@@ -106,6 +106,7 @@ pub(super) struct Core {
     /// The hosts that also have an IP address.
     pub(super) addresses: BTreeMap<String, HostId>,
     pub(super) floating: super::floating::Floating,
+    pub(super) gray: super::gray::GrayFaults,
     /// Hosts whose connection table is full.
     pub(super) full_tables: BTreeSet<HostId>,
     /// Callers whose new connections to a host are dropped.
@@ -186,6 +187,7 @@ impl Core {
             addresses: BTreeMap::new(),
             full_tables: BTreeSet::new(),
             floating: Default::default(),
+            gray: Default::default(),
             dropped_calls: BTreeSet::new(),
             listeners: BTreeMap::new(),
             events: BinaryHeap::new(),

@@ -79,19 +79,27 @@ impl Core {
     }
 
     /// Sends the first packet of a connection from `process` to `name:port`.
-    pub(super) fn dial(&mut self, process: ProcessId, name: &str, port: u16) -> io::Result<ConnId> {
+    pub(super) fn dial(
+        &mut self,
+        process: ProcessId,
+        (name, port): (&str, u16),
+        source_port: Option<u16>,
+    ) -> io::Result<ConnId> {
         if !self.is_current(process) {
             return Err(process_ended());
         }
         let is_floating = name == super::floating::ADDRESS;
+        let public_host = self.public_host(name);
         let Some(to) = self
             .host(name)
+            .or(public_host)
             .or(self.floating.target.filter(|_| is_floating))
         else {
             let reason = format!("unknown host {name}");
             return Err(io::Error::new(ErrorKind::HostUnreachable, reason));
         };
-        let caller = End::new(process, self.free_port(process.host));
+        let source_port = source_port.unwrap_or_else(|| self.free_port(process.host));
+        let caller = End::new(process, source_port);
         let mut callee = End::new(
             ProcessId {
                 host: to,
@@ -109,6 +117,7 @@ impl Core {
             pipes: [Pipe::default(), Pipe::default()],
             dial: Dial {
                 is_floating,
+                is_public: is_floating || public_host.is_some(),
                 started,
                 ..Dial::default()
             },
@@ -168,11 +177,12 @@ impl Core {
             conn.host(Side::Callee),
             conn.ends[1].port,
         );
+        let is_cut = conn.dial.is_public && self.gray.cuts_public_path(from, to);
         let full = self
             .listeners
             .get(&(to, port))
             .is_some_and(|socket| socket.queue.len() >= self.config.backlog_len_max);
-        if full || self.drops_syn(from, to) {
+        if full || is_cut || self.drops_syn(from, to) {
             return self.retransmit_syn(id);
         }
         let process = self.listeners.get(&(to, port)).map(|socket| socket.process);

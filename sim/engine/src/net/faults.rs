@@ -60,6 +60,7 @@ impl Network {
         self.shared.with(|core| {
             core.full_tables.clear();
             core.dropped_calls.clear();
+            core.gray = Default::default();
             core.each_pair(Core::heal);
         });
     }

@@ -65,7 +65,7 @@ impl Network {
     /// Returns whether the address has moved.
     pub fn announce_floating(&self, host: &str, router: &str) -> bool {
         self.on_pair(host, router, |core, host, router| {
-            if core.blocked(host, router) {
+            if core.blocked(host, router) || core.gray.public_links_down.contains(&host) {
                 return false;
             }
             let is_forwarded = core.floating.forwarder.take() == Some(host);

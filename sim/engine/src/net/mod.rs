@@ -5,8 +5,8 @@
 //! or half-closed, read and write partially, and get no packets when the peer loses power. madsim's
 //! own network does none of that faithfully, so this module uses only its executor and timers.
 //!
-//! Map: [`Network`] is the interface for the simulator (its faults are in `faults`), `stream` the
-//! interface for nodes; `core` has state, event queue and pump; `dial`, `pipe`, `window` and
+//! Map: [`Network`] is the interface for the simulator (its faults are in `faults` and `gray`),
+//! `stream` that for nodes; `core` has state, event queue and pump; `dial`, `pipe`, `window` and
 //! `shutdown` are the behaviour of connections; `conn` and `link` are plain state; `config` and
 //! `trace` are configuration and statistics; `capture` copies the traffic for the replay page.
 //!
@@ -15,8 +15,8 @@
 //! the same events at the same nanosecond.
 //!
 //! Not simulated: UDP, routing, TIME_WAIT, urgent data,
-//! keep-alive probes of idle connections (Linux sends the first after two hours), path MTU,
-//! congestion control.
+//! keep-alive probes of idle connections (Linux sends the first after two hours), path MTU
+//! discovery, congestion control.
 
 mod capture;
 pub mod config;
@@ -25,6 +25,7 @@ mod core;
 mod dial;
 mod faults;
 pub mod floating;
+mod gray;
 mod link;
 mod paths;
 mod pipe;

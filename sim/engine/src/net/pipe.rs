@@ -211,6 +211,8 @@ impl Core {
             let Some(conn) = self.conns.get_mut(&id) else {
                 return;
             };
+            let first = conn.pipes[side.index()].in_flight.front();
+            let is_dropped = first.is_some_and(|first| self.gray.drops(conn, side, &first.payload));
             let pipe = conn.pipe(side);
             let Some(front) = pipe.in_flight.front_mut() else {
                 pipe.arrival_scheduled = false;
@@ -220,7 +222,7 @@ impl Core {
                 let at = front.at;
                 return self.schedule(at, Event::Arrive(id, side));
             }
-            if std::mem::take(&mut front.lost) || !open {
+            if std::mem::take(&mut front.lost) || !open || is_dropped {
                 return self.retransmit(id, side);
             }
             if pipe.tries > 0 {

@@ -67,15 +67,26 @@ impl HostNet {
     }
 
     /// Starts a connection attempt.
-    fn start_connect(&self, address: &str) -> io::Result<SimStream> {
+    fn start_connect(&self, address: &str, source_port: Option<u16>) -> io::Result<SimStream> {
         let (host, port) = self.parse(address)?;
         let id = self
             .shared
-            .with(|core| core.dial(self.process, &host, port))?;
+            .with(|core| core.dial(self.process, (&host, port), source_port))?;
         Ok(SimStream {
             shared: Arc::clone(&self.shared),
             id,
             side: Side::Caller,
+        })
+    }
+
+    fn open(&self, address: &str, from: Option<u16>) -> BoxFuture<'static, io::Result<Stream>> {
+        let owner = self.process.owner;
+        let called = self.start_connect(address, from);
+        Box::pin(async move {
+            // Dropping the stream here cancels the attempt.
+            let stream = called?;
+            poll_fn(|context| stream.poll_connected(context)).await?;
+            Ok(stream.boxed(owner))
         })
     }
 }
@@ -87,14 +98,11 @@ impl NetDriver for HostNet {
     }
 
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
-        let owner = self.process.owner;
-        let called = self.start_connect(address);
-        Box::pin(async move {
-            // Dropping the stream here cancels the attempt.
-            let stream = called?;
-            poll_fn(|context| stream.poll_connected(context)).await?;
-            Ok(stream.boxed(owner))
-        })
+        self.open(address, None)
+    }
+
+    fn connect_from(&self, address: &str, port: u16) -> BoxFuture<'static, io::Result<Stream>> {
+        self.open(address, Some(port))
     }
 }
 

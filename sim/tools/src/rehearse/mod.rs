@@ -29,9 +29,10 @@ pub struct Options {
     /// Rehearse only this outage; repeatable
     ///
     /// One of machine:NAME, freeze:MACHINE, reboot:MACHINE, zone:NAME, leader, majority, managers,
-    /// cut:MACHINE, cut-zone:NAME, link:MACHINE,MACHINE, full-disk:MACHINE, lost-disk:MACHINE or
-    /// rollout:SERVICE. A+B runs both at once. A kind alone, such as `cut` or `pairs`, selects all
-    /// outages of that kind.
+    /// cut:MACHINE, cut-zone:NAME, link:MACHINE,MACHINE, full-disk:MACHINE, lost-disk:MACHINE,
+    /// no-connections:MACHINE, public-link:MACHINE, mtu:MACHINE, read-only-disk:MACHINE,
+    /// hung-proxy:MACHINE or rollout:SERVICE. A+B runs both at once. A kind alone, such as `cut` or
+    /// `pairs`, selects all outages of that kind.
     #[arg(long, value_name = "NAME")]
     pub outage: Vec<String>,
     /// Repair each fault after this time [default: once the cluster has settled; 30s for a reboot]
