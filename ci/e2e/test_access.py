@@ -112,7 +112,8 @@ services: {box: {image: 'box:1', deploy: {placement: {constraints: [node.hostnam
                 assert not works_in_container(script), script
             for script in http, etcd:
                 assert works_in_container(f"{script} --header 'Authorization: Bearer {key}'"), script
-            assert works_in_container(f"{get} http://{host}:8201/metrics")
+            assert works_in_container(f"{get} http://{host}:8201/health")
+            assert not works_in_container(f"{get} http://{host}:8201/metrics")
 
 
 def test_rotations_disconnect_no_client(cluster):

@@ -145,3 +145,17 @@ def test_an_exported_context_outlives_the_machine_that_created_it(cluster):
     expect("", f"{binary()} cluster members remove m1", seconds=60)
     expect("", f"{binary()} context set prod --endpoints https://{m2.address}:8001")
     expect("ann", f"{binary()} api-key ls", seconds=30)
+
+
+def test_a_running_machine_follows_its_new_address(cluster):
+    store_row(cluster)
+    m3 = cluster["m3"]
+    task = cluster.json("service ps s-db")["tasks"][0]["id"]
+    old, m3.address = m3.address, f"{SUBNET}.13"
+    m3.inside(f"ip address delete {old}/24 dev eth0 && ip address add {m3.address}/24 dev eth0"
+              f" && ip route add default via {SUBNET}.254")
+
+    expect_address(m3)
+    cluster.cli(READ_ROW, "42", seconds=60)
+    cluster.cli("cluster health", "everything is healthy", seconds=60)
+    assert cluster.json("service ps s-db")["tasks"][0]["id"] == task

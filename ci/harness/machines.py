@@ -22,10 +22,14 @@ READY = "Ctrl-C stops"
 
 
 class Machine:
-    """One machine, initially off. With `disk_bytes`, its data is on an ext4 disk of that size."""
+    """One machine, initially off. With `disk_bytes`, its data is on an ext4 disk of that size.
 
-    def __init__(self, number, disk_bytes=None):
-        self.number, self.name, self.address = number, f"m{number}", f"{SUBNET}.{number}"
+    `topology` is a subclass of `Host`, such as those of `harness.rented`.
+    """
+
+    def __init__(self, number, disk_bytes=None, topology=None):
+        self.number, self.name, self.topology = number, f"m{number}", topology
+        self.address = f"{topology.subnet if topology else SUBNET}.{number}"
         self.home = Path(self.name).resolve()
         self.data = self.home / "data"
         self.home.mkdir()
@@ -42,7 +46,7 @@ class Machine:
     def power_on(self, arguments=None):
         arguments = (arguments or self.subcommand).replace(" --systemd", "")
         self.subcommand = arguments.split()[0]
-        self.host = Host(self.name, self.number)
+        self.host = (self.topology or Host)(self.name, self.number)
         script = f"mount -t tmpfs none /run; mount -t tmpfs none /dev/shm; hostname {self.name};"
         # A copy of another machine's mount would keep its file system alive through a power loss.
         for path in self.home.parent.glob("m*/data"):
@@ -126,9 +130,9 @@ class Machine:
 class Cluster:
     """Machines with consecutive numbers. As a context manager, it creates the cluster and removes it."""
 
-    def __init__(self, size=3, first=1, disk_bytes=None, flags=""):
-        self.flags = flags  # for `init` and `join`
-        self.machines = [Machine(number, disk_bytes) for number in range(first, first + size)]
+    def __init__(self, size=3, first=1, disk_bytes=None, flags="", topology=None):
+        self.flags = flags  # for `init` and `join`; {address} is that of the machine
+        self.machines = [Machine(number, disk_bytes, topology) for number in range(first, first + size)]
 
     def __enter__(self):
         with contextlib.ExitStack() as on_failure:
@@ -151,9 +155,12 @@ class Cluster:
     def create(self):
         """Runs `init` on the first machine, and the `join` that it prints on the others."""
         first, *others = self.machines
-        join = re.search(r"seaworthy (join .*)", first.boot(f"init {self.flags}"))[1]
+        join = re.search(r"seaworthy (join .*)", first.boot(f"init {self.flags_of(first)}"))[1]
         for machine in others:
-            machine.boot(f"{join} {self.flags}")
+            machine.boot(f"{join} {self.flags_of(machine)}")
+
+    def flags_of(self, machine):
+        return self.flags.replace("{address}", machine.address)
 
     def running(self):
         return [machine for machine in self if machine.is_running()]

@@ -20,17 +20,27 @@ def create_lan():
 class Host:
     """A network namespace on the LAN. Prefix a command with `wrapper` to run it there."""
 
+    # Of the addresses at which the machines reach each other.
+    subnet = SUBNET
+
     def __init__(self, name, number):
-        self.name, self.address = name, f"{SUBNET}.{number}"
+        self.name, self.number, self.address = name, number, f"{self.subnet}.{number}"
         self.wrapper = ["nsenter", f"--net=/run/netns/{name}"]
         ip(f"netns add {name}")
-        # The same MAC address after a reboot, so that the neighbors' ARP entries stay valid.
-        peer = f"name eth0 address 02:00:00:00:00:{number:02x} netns {name}"
-        ip(f"link add {name} up master lan type veth peer {peer}")
-        ip(f"-n {name} address add {self.address}/24 dev eth0")
-        ip(f"-n {name} link set eth0 up")
         ip(f"-n {name} link set lo up")
-        ip(f"-n {name} route add default via {GATEWAY}")
+        self.connect()
+
+    def connect(self):
+        """Adds the interfaces. The outer end of the one that the cluster uses has the host's name."""
+        self.attach_to_lan("eth0")
+        ip(f"-n {self.name} route add default via {GATEWAY}")
+
+    def attach_to_lan(self, interface):
+        # The same MAC address after a reboot, so that the neighbors' ARP entries stay valid.
+        peer = f"name {interface} address 02:00:00:00:00:{self.number:02x} netns {self.name}"
+        ip(f"link add {self.name} up master lan type veth peer {peer}")
+        ip(f"-n {self.name} address add {self.address}/24 dev {interface}")
+        ip(f"-n {self.name} link set {interface} up")
 
     def remove(self):
         ip(f"link delete {self.name}")

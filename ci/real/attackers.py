@@ -294,11 +294,10 @@ class WorkerLargeReports(Attack):
             "--join=http://%s:%d" % cluster.leader().http, "--listen=%s:%d" % self.WORKER,
             "--token", token, "--secrets-dir=data/secrets"])
         cleanup.callback(self.end, worker)
-        health = until("the worker registers", self.health_if_registered)
+        until("the worker registers", self.is_registered)
         worker.send_signal(signal.SIGSTOP)
-        self.sender = {"worker": health["id"], "epoch": health["epoch"],
-                       "incarnation": self.read_incarnation()}
-        self.query = f"?cluster={health['cluster']}"
+        self.sender = {name: self.read_state(name) for name in ("worker", "epoch", "incarnation")}
+        self.query = f"?cluster={self.read_state('cluster')}"
         self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self.tls.check_hostname, self.tls.verify_mode = False, ssl.CERT_NONE
         self.tls.load_cert_chain(f"{self.WORKER_DIR}/credentials.pem")
@@ -309,15 +308,15 @@ class WorkerLargeReports(Attack):
         worker.send_signal(signal.SIGCONT)
         until("the worker ends", lambda: worker.poll() is not None)
 
-    def health_if_registered(self):
+    def is_registered(self):
         health = call(self.WORKER, "GET", "/health").body
         has_certificate = os.path.exists(f"{self.WORKER_DIR}/credentials.pem")
-        return has_certificate and health.get("epoch") and health
+        return has_certificate and health.get("status") == "healthy" and self.read_state("epoch")
 
-    def read_incarnation(self):
+    def read_state(self, name):
         files = [path for path in pathlib.Path(self.WORKER_DIR).iterdir() if path.is_file()]
         state = b"".join(path.read_bytes() for path in files)
-        return json.loads(re.search(rb'"incarnation":\s*("?\w+"?)', state)[1])
+        return json.loads(re.findall(rb'"%s":\s*("?\w+"?)' % name.encode(), state)[-1])
 
     def round(self, manager, held):
         number = next(self.numbers)
