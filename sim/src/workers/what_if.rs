@@ -141,6 +141,10 @@ impl Run<'_> {
 
     async fn draw_services(&mut self) {
         let cpu_milli = self.rng.random_range(1_500..=3_000);
+        let hosts = self.cluster.worker_names();
+        let hosts = &hosts[..self.rng.random_range(1..hosts.len())];
+        let source = format!("/only-on/{}", hosts.join("/"));
+        let bind = json!({ "source": source, "target": "/site", "read_only": true });
         let specs = [
             json!({ "name": "plain" }),
             json!({ "name": "stop-first", "update": { "order": "stop-first", "unavailable_max": 1 } }),
@@ -151,6 +155,7 @@ impl Run<'_> {
             json!({ "name": "leased", "lease": true }),
             json!({ "name": "shards", "volumes": [{ "volume": "shard", "target": "/data", "per_replica": true }] }),
             json!({ "name": "db", "replicas": 1, "volumes": [{ "volume": "data", "target": "/data" }] }),
+            json!({ "name": "site", "image": "sim:10-site", "container": { "binds": [bind] } }),
             json!({ "name": "agent", "replicas": 1, "mode": "global" }),
         ];
         for mut spec in specs {

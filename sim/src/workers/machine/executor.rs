@@ -88,6 +88,12 @@ impl Executor for SimExecutor {
         self.networking.clone()
     }
 
+    /// `/only-on/w1/w3` exists on these two machines. Other paths are not simulated.
+    fn has_host_path(&self, path: &str) -> Option<bool> {
+        let mut hosts = path.strip_prefix("/only-on/")?.split('/');
+        Some(hosts.any(|host| host == self.machine.0.host))
+    }
+
     fn prepare(
         &self,
         assignment: Arc<Assignment>,
@@ -99,6 +105,10 @@ impl Executor for SimExecutor {
                 this.get_image(image).await?;
             }
             this.pause(behaviour.prepare).await;
+            let mut binds = assignment.spec.container.binds.iter();
+            if binds.any(|bind| this.has_host_path(&bind.source) == Some(false)) {
+                return Err(temporary_error("cannot mount a host path: no such file"));
+            }
             if this.machine.is_failing() || this.machine.random_bool(behaviour.prepare_fails) {
                 return Err(temporary_error("cannot fetch the task's files now"));
             }
