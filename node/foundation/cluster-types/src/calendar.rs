@@ -45,18 +45,40 @@ impl Calendar {
     }
 
     /// The date of a log time, milliseconds since the Unix epoch. What happened while a clock was
-    /// far ahead gets the date of its correction.
+    /// far ahead gets the date of its correction. A step back that was itself the error has no
+    /// effect once the clock has returned.
     pub fn date_ms(&self, log_ms: u64) -> u64 {
         let split = self.offsets.partition_point(|it| it.from_ms <= log_ms);
         let (earlier, later) = self.offsets.split_at(split);
-        let ahead_ms = earlier.last().map_or(0, |offset| offset.ahead_ms);
+        let still_ahead_ms = |offset: &Offset| offset.ahead_ms.min(self.ahead_ms());
+        let ahead_ms = earlier.last().map_or(0, still_ahead_ms);
 
         let corrections = later
             .iter()
-            .filter(|offset| offset.ahead_ms > ahead_ms.saturating_add(CORRECTION_MS_MIN));
+            .filter(|offset| still_ahead_ms(offset) > ahead_ms.saturating_add(CORRECTION_MS_MIN));
         corrections
-            .map(|offset| offset.from_ms.saturating_sub(offset.ahead_ms))
+            .map(|offset| offset.from_ms.saturating_sub(still_ahead_ms(offset)))
             .fold(log_ms.saturating_sub(ahead_ms), u64::min)
+    }
+
+    /// The expiry of something that has kept its lifetime since the calendar was `before`. All
+    /// times are log times. Only what has expired because a clock jumped ahead is valid again.
+    pub fn moved_expiry_ms(
+        &self,
+        before: &Calendar,
+        (created_ms, expires_ms): (u64, u64),
+        now_ms: u64,
+    ) -> u64 {
+        let (old_date_ms, new_date_ms) = (before.date_ms(created_ms), self.date_ms(created_ms));
+        let lifetime_ms = expires_ms.saturating_sub(before.log_ms(old_date_ms));
+        let moved_ms = self.log_ms(new_date_ms).saturating_add(lifetime_ms);
+
+        let stays_expired = moved_ms <= now_ms || old_date_ms != new_date_ms || lifetime_ms == 0;
+        if expires_ms <= now_ms && stays_expired {
+            expires_ms
+        } else {
+            moved_ms
+        }
     }
 
     /// The log time of a date that is not past.
@@ -81,6 +103,43 @@ mod tests {
         assert_eq!(calendar.date_ms(12 * HOUR_MS), 10 * HOUR_MS + 3_000);
         assert_eq!(calendar.date_ms(13 * HOUR_MS), 11 * HOUR_MS);
         assert_eq!(calendar.log_ms(11 * HOUR_MS), 13 * HOUR_MS);
+    }
+
+    #[test]
+    fn dates_recover_from_a_clock_that_was_behind() {
+        // At 10:00 the clock jumps to 8:00. It is corrected three seconds later.
+        let mut calendar = Calendar::default();
+        calendar.record(10 * HOUR_MS, 2 * HOUR_MS);
+        calendar.record(10 * HOUR_MS + 3_000, 0);
+
+        for log_ms in [9 * HOUR_MS, 10 * HOUR_MS + 1_000, 11 * HOUR_MS] {
+            assert_eq!(calendar.date_ms(log_ms), log_ms);
+        }
+    }
+
+    /// The date at which a key expires after these offsets. All times are hours.
+    fn expiry(created: u64, expires: u64, offsets: &[(u64, u64)]) -> u64 {
+        let (mut calendar, mut expires_ms) = (Calendar::default(), expires * HOUR_MS);
+        for (from, ahead) in offsets {
+            let before = calendar.clone();
+            calendar.record(from * HOUR_MS, ahead * HOUR_MS);
+            let key = (created * HOUR_MS, expires_ms);
+            expires_ms = calendar.moved_expiry_ms(&before, key, from * HOUR_MS);
+        }
+        calendar.date_ms(expires_ms) / HOUR_MS
+    }
+
+    #[test]
+    fn a_clock_error_in_either_direction_changes_no_expiry_date() {
+        // Each error is at 100 hours.
+        let ahead = [(105, 5)];
+        let behind = [(100, 5), (100, 0)];
+        for offsets in [&ahead[..], &behind] {
+            for (created, expires) in [(10, 20), (10, 102), (10, 900), (99, 101), (97, 98)] {
+                assert_eq!(expiry(created, expires, offsets), expires, "{offsets:?}");
+            }
+        }
+        assert_eq!(expiry(105, 106, &ahead), 101, "created during the error");
     }
 
     #[test]

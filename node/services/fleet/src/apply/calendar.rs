@@ -18,15 +18,9 @@ impl Fleet {
         Arc::make_mut(&mut self.view.calendar).record(at.time_ms, ahead_ms);
         self.mark_dirty(Key::Calendar);
 
-        // What was created while the clock was ahead has a wrong date, and keeps its lifetime.
-        let today_ms = at.time_ms.saturating_sub(ahead_ms);
+        let calendar = &self.view.calendar;
         access.move_expiries(|created_ms, expires_ms| {
-            let date_ms = before.date_ms(expires_ms);
-            let is_over = date_ms <= today_ms && expires_ms <= at.time_ms;
-            if before.date_ms(created_ms) > today_ms || is_over {
-                return expires_ms;
-            }
-            self.view.calendar.log_ms(date_ms)
+            calendar.moved_expiry_ms(&before, (created_ms, expires_ms), at.time_ms)
         });
 
         let seconds = ahead_ms.abs_diff(before.ahead_ms()) / 1_000;
