@@ -19,6 +19,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use worker_protocol::assignment::Assignment;
 
+/// A machine that runs out of memory kills tasks before Seaworthy's own processes.
+const OOM_SCORE_ADJUSTMENT: i32 = 500;
+/// The kernel's OOM score ignores files in a tmpfs. A task that can fill the memory with them
+/// goes first, or its neighbours would be killed in its place.
+const OOM_SCORE_ADJUSTMENT_UNLIMITED_TMPFS: i32 = 750;
+
 /// The annotation with the signal for a graceful stop.
 pub(super) const STOP_SIGNAL: &str = "seaworthy.stop-signal";
 /// The environment variable with the marker of a process.
@@ -149,6 +155,15 @@ fn parse_id(text: &str) -> Option<u32> {
     text.parse().ok().filter(|id| *id <= ID_MAX)
 }
 
+fn oom_score_adjustment(spec: &Spec) -> i32 {
+    let mut tmpfs = spec.container.tmpfs.iter();
+    if spec.resources.limits.memory_bytes == 0 && tmpfs.any(|tmpfs| tmpfs.size_bytes == 0) {
+        OOM_SCORE_ADJUSTMENT_UNLIMITED_TMPFS
+    } else {
+        OOM_SCORE_ADJUSTMENT
+    }
+}
+
 /// Host name of a container: `SERVICE-SLOT`, with the service name cut if it is too long.
 pub(super) fn host_name(assignment: &Assignment) -> String {
     if let Some(name) = &assignment.spec.container.hostname {
@@ -265,6 +280,7 @@ impl Bundle<'_> {
             "capabilities": { "bounding": bounding, "effective": bounding, "permitted": bounding },
             "rlimits": super::host::with_default_rlimits(rlimits.collect()),
             "noNewPrivileges": container.no_new_privileges,
+            "oomScoreAdj": oom_score_adjustment(self.spec()),
         }))
     }
 
@@ -629,6 +645,20 @@ mod tests {
             (&resources["memory"]["limit"], &resources["cpu"]["quota"]),
             (&json!(1 << 20), &json!(50_000))
         );
+    }
+
+    #[test]
+    fn a_task_with_an_unlimited_tmpfs_is_killed_before_its_neighbours() {
+        let adjustment = |tmpfs: &str, memory_bytes| {
+            let mut spec = Spec::new("web", &["serve"]);
+            spec.container.tmpfs = vec![service::container::Tmpfs::parse(tmpfs).unwrap()];
+            spec.resources.limits.memory_bytes = memory_bytes;
+            config(spec, &ImageConfig::default(), 0).unwrap()["process"]["oomScoreAdj"].clone()
+        };
+
+        assert_eq!(adjustment("/cache", 0), 750);
+        assert_eq!(adjustment("/cache", 1 << 30), 500);
+        assert_eq!(adjustment("/cache:size=1m", 0), 500);
     }
 
     #[test]
