@@ -6,13 +6,17 @@
 //! services that it checks.
 
 use super::change::{Change, Plan};
-use super::model::{ClusterView, LeaderContext, Rollout, Service, Status, Task};
+use super::filter::Requirements;
+use super::model::{ClusterView, LeaderContext, Rollout, Service, Status, Task, Worker};
 use super::reconciler::Reconciler;
 use super::slots::{self, ReplacementPolicy, Slot, SlotAvailability};
 use base::types::{ServiceId, TaskId};
 use service::status::Phase;
 use service::{Desired, State};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The longest wait for the reports of host paths. A worker of version 0.2 sends none.
+const HOST_PATHS_WAIT_MS: u64 = 5_000;
 
 /// The changes for `view` at `context`, and the time of the next pass if nothing else happens.
 /// Checks all services.
@@ -201,6 +205,9 @@ impl<'a> Round<'a> {
         for task in surplus {
             self.set_desired(task, Desired::Remove);
         }
+        if self.awaits_host_paths(service) {
+            return;
+        }
         let stages: &[fn(&mut Self, &'a Service, &[Slot<'a>])] = match service.current.spec.schedule
         {
             Some(_) => &[
@@ -315,6 +322,27 @@ impl<'a> Round<'a> {
             version,
             failures,
         });
+    }
+
+    /// Whether workers have yet to report which of them have the host paths of a new version. A
+    /// task on the wrong one would fail, and could leave its volumes there.
+    fn awaits_host_paths(&mut self, service: &Service) -> bool {
+        let started_ms = service.rollout.started_ms;
+        let due_ms = started_ms.saturating_add(HOST_PATHS_WAIT_MS);
+        if !(started_ms..due_ms).contains(&self.context.now_ms) {
+            return false;
+        }
+
+        let spec = &service.current.spec;
+        let (paths, need) = (spec.host_paths(), Requirements::new(service.id, spec));
+        let is_unknown = |worker: &&Worker| {
+            let mut paths = paths.iter();
+            paths.any(|path| !worker.host_paths.contains_key(*path))
+        };
+        let mut unknown = self.view.workers.values().filter(is_unknown);
+        self.view.workers.len() > 1
+            && unknown.any(|worker| need.is_eligible(worker).is_ok())
+            && !self.is_due(due_ms)
     }
 
     /// Whether the other tasks of `slot` allow a new one now.
