@@ -17,8 +17,9 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Interface {
     pub name: String,
     pub address: IpAddr,
-    /// Whether it is a bridge, which usually leads only to containers and virtual machines.
-    pub is_bridge: bool,
+    /// Whether it leads to no other machine: loopback, a link without carrier, or a bridge that
+    /// has only containers and virtual machines.
+    pub is_local: bool,
 }
 
 /// The address for a new cluster, and a note for the operator if there was a choice. `routed` is
@@ -29,11 +30,11 @@ pub(super) fn choose_founder_address(
 ) -> Result<(IpAddr, Option<String>), Error> {
     // Some providers add a private address of their own to the public interface.
     let default = interfaces.iter().find(|it| Some(it.address) == routed);
-    let mut others = Vec::from_iter(interfaces.iter().filter(|it| {
-        !it.is_bridge
-            && !it.address.is_loopback()
-            && default.is_none_or(|default| default.name != it.name)
-    }));
+    let mut others = Vec::from_iter(
+        interfaces
+            .iter()
+            .filter(|it| !it.is_local && default.is_none_or(|default| default.name != it.name)),
+    );
     others.dedup_by_key(|it| it.name.clone());
     let private = Vec::from_iter(others.iter().copied().filter(|it| is_private(it.address)));
     let list = |all: &[&Interface]| {
@@ -41,11 +42,17 @@ pub(super) fn choose_founder_address(
         Vec::from_iter(described).join(", ")
     };
 
+    let several = |all: &[&Interface]| {
+        Error::usage(
+            format!("this machine has several private networks: {}", list(all)),
+            "pass --address with the one that your other machines share",
+        )
+    };
+
     match (routed, &private[..]) {
         (Some(routed), []) if is_private(routed) => Ok((routed, None)),
         (Some(routed), _) if is_private(routed) => {
-            let note = format!("This machine also has {}: see --address.", list(&private));
-            Ok((routed, Some(note)))
+            Err(several(&Vec::from_iter(default.into_iter().chain(private))))
         }
         (_, [only]) => {
             let note = format!(
@@ -55,21 +62,19 @@ pub(super) fn choose_founder_address(
             Ok((only.address, Some(note)))
         }
         (Some(routed), []) => {
-            let note = format!(
-                "{routed} is a public address, and this machine has no private network: restrict \
-                 the cluster's ports with a firewall."
+            let mut note = format!(
+                "{routed} is a public address: restrict the cluster's ports with a firewall."
             );
+            let skipped = Vec::from_iter(interfaces.iter().filter(|it| is_private(it.address)));
+            if !skipped.is_empty() {
+                let skipped = list(&skipped);
+                note += &format!(" If your other machines reach {skipped}, pass --address.");
+            }
             Ok((routed, Some(note)))
         }
         (None, []) if others.len() == 1 => Ok((others[0].address, None)),
         (None, []) => Err(unknown_address()),
-        _ => Err(Error::usage(
-            format!(
-                "this machine has several private networks: {}",
-                list(&private)
-            ),
-            "pass --address with the one that your other machines share",
-        )),
+        _ => Err(several(&private)),
     }
 }
 
@@ -203,7 +208,7 @@ mod tests {
             Interface {
                 name: name.to_owned(),
                 address: address.parse().unwrap(),
-                is_bridge: name == "docker0",
+                is_local: ["docker0", "lo"].contains(&name),
             }
         }));
         let routed = has_default_route.then(|| interfaces[0].address);
@@ -223,7 +228,7 @@ mod tests {
             ),
             ("eth0=198.51.100.1 eth0=10.19.0.5 eth1=10.0.0.1", "10.0.0.1"),
             ("eth0=198.51.100.1 tailscale0=100.70.0.1", "100.70.0.1"),
-            ("eth0=192.168.1.5 wg0=10.0.0.1", "192.168.1.5"),
+            ("eth0=192.168.1.5 docker0=172.17.0.1", "192.168.1.5"),
         ] {
             assert_eq!(choice(true, interfaces).unwrap(), expected, "{interfaces}");
         }
@@ -233,5 +238,7 @@ mod tests {
 
         let error = choice(true, "eth0=198.51.100.1 eth1=10.0.0.1 wg0=10.9.0.1").unwrap_err();
         assert!(error.contains("10.0.0.1 (eth1), 10.9.0.1 (wg0)"), "{error}");
+        let error = choice(true, "eth0=10.1.0.5 wg0=10.9.0.1").unwrap_err();
+        assert!(error.contains("10.1.0.5 (eth0), 10.9.0.1 (wg0)"), "{error}");
     }
 }

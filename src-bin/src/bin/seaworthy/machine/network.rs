@@ -22,19 +22,33 @@ pub(super) fn interfaces() -> Vec<Interface> {
         .find_map(|program| Command::new(program).args(arguments).output().ok());
     let links = output.and_then(|output| serde_json::from_slice::<Vec<Value>>(&output.stdout).ok());
 
+    let links = links.unwrap_or_default();
+
     let mut found = Vec::new();
-    for link in links.unwrap_or_default() {
+    for link in &links {
         let addresses = link["addr_info"].as_array().into_iter().flatten();
         for address in addresses.filter(|it| it["family"] == "inet" && it["scope"] == "global") {
             let parsed = address["local"].as_str().and_then(|it| it.parse().ok());
             found.extend(parsed.map(|address| Interface {
                 name: link["ifname"].as_str().unwrap_or_default().to_owned(),
                 address,
-                is_bridge: link["linkinfo"]["info_kind"] == "bridge",
+                is_local: is_local(link, &links),
             }));
         }
     }
     found
+}
+
+/// See [`Interface::is_local`].
+fn is_local(link: &Value, all: &[Value]) -> bool {
+    let mut flags = link["flags"].as_array().into_iter().flatten();
+    if flags.any(|flag| flag == "LOOPBACK" || flag == "NO-CARRIER") {
+        return true;
+    }
+
+    let is_kind = |link: &Value, kind: &str| link["linkinfo"]["info_kind"] == kind;
+    let mut ports = all.iter().filter(|port| port["master"] == link["ifname"]);
+    is_kind(link, "bridge") && ports.all(|port| is_kind(port, "veth") || is_kind(port, "tun"))
 }
 
 pub(super) fn address_towards(manager: &str) -> Option<IpAddr> {
