@@ -168,6 +168,12 @@ impl Situation<'_> {
         Promise::From(changed + downtime + unscaled)
     }
 
+    /// Whether there is a gray failure in a cluster that, like version 0.2, has no probes.
+    pub fn has_undetectable_fault(&self) -> bool {
+        let is_gray = |fault: &Fault| matches!(fault.kind, FaultKind::Gray(_));
+        !self.layout.has_probes && self.active().any(is_gray)
+    }
+
     /// The machines that an operator would have to look at.
     pub fn faulty_hosts(&self) -> BTreeSet<&str> {
         let mut hosts = BTreeSet::new();

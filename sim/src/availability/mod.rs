@@ -250,7 +250,8 @@ impl Checker {
             let has_operator = faults.had(CLUSTER, &FaultKind::ControlPlane, (asked, now));
             faults.last_change(now) + GRACE <= began && !has_operator
         });
-        let health = health.filter(|_| is_steady);
+        let is_undetectable = self.with_situation(|situation| situation.has_undetectable_fault());
+        let health = health.filter(|_| is_steady && !is_undetectable);
         self.cluster.recorder.judged("health", health.is_none());
         let Some(health) = health else {
             return Ok(());

@@ -149,6 +149,10 @@ impl Addresses for Kernel {
         Box::pin(async { Ok(()) })
     }
 
+    fn verify_hook<'a>(&'a self, _: &'a FloatingIp) -> Outcome<'a, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn own_address(&self, _: &FloatingIp) -> Option<IpAddr> {
         Some(self.network.public_address(&self.host))
     }

@@ -172,6 +172,7 @@ pub(crate) fn with_hardware(cluster: &Cluster, configured: MachineInfo) -> Machi
             || cluster.plan.generated.hostile
             || cluster.plan.generated.builtin
             || cluster.plan.freeze.is_some()
+            || cluster.plan.scenario.workload.what_if
             || cluster
                 .plan
                 .scenario

@@ -28,7 +28,7 @@ use worker_protocol::probe::{
 /// Probers that must agree.
 const WITNESSES_MIN: usize = 2;
 /// A worker is in contact while no more than this many heartbeat intervals pass without one.
-const HEARTBEATS_MISSED: u32 = 3;
+pub(super) const HEARTBEATS_MISSED: u32 = 3;
 /// How long a machine must be well before a verdict is lifted: the first time, and at most.
 const RECOVERY: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(320));
 /// A fault within this time after the last one is a relapse.
@@ -271,11 +271,14 @@ impl Assessor {
             failed_probes: observation.failed_probes,
         };
 
-        // A link that flaps must not fill the log.
+        // A link that flaps must not fill the log, and a verdict keeps its evidence.
+        let is_unrefuted = fitness.tasks.is_some() && tasks == Evidence::Inconclusive
+            || fitness.public.is_some() && public == Evidence::Inconclusive;
         if !fitness.failed_probes.is_empty() {
             machine.last_failure = Some(now);
-        } else if !known.failed_probes.is_empty()
-            && now.since(*machine.last_failure.get_or_insert(now)) < scale.of(FAILURE_WINDOW)
+        } else if is_unrefuted
+            || !known.failed_probes.is_empty()
+                && now.since(*machine.last_failure.get_or_insert(now)) < scale.of(FAILURE_WINDOW)
         {
             fitness.failed_probes.clone_from(&known.failed_probes);
         }

@@ -68,6 +68,8 @@ pub(super) enum JobResult {
     MarkedDown(Vec<(WorkerId, Epoch)>, Result<(), Error>),
     /// This leader has a majority, and these managers answered about the expired workers.
     PeersAnswered(Vec<(WorkerId, Epoch)>, Result<Vec<PeerView>, Error>),
+    /// These managers answered while most workers were late.
+    ReachCompared(Vec<PeerView>),
     /// Leadership was transferred, or an error.
     LeadershipTransferred(Result<(), Error>),
 }
@@ -316,6 +318,13 @@ pub(super) fn ask_peers(
             Err(error) => Err(error),
         };
         JobResult::PeersAnswered(expired, views)
+    })
+}
+
+/// Asks the other managers when they last heard from the `ready` workers.
+pub(super) fn compare_reach(context: Context, term: Term, ready: Vec<WorkerId>) -> Job {
+    job(term, async move {
+        JobResult::ReachCompared(peer_views(&context, &ready).await)
     })
 }
 

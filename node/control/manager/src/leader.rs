@@ -52,6 +52,8 @@ struct InFlight {
     recording_disk: bool,
     /// Proposes the results of probes. The next assessment repeats what is missing.
     recording_fitness: bool,
+    /// Asks other managers about workers that are late.
+    comparing_reach: bool,
     /// Computes or proposes a plan.
     planning: bool,
     /// Marks workers down, or asks other managers about them first.
@@ -94,6 +96,7 @@ pub(super) struct LeaderState {
     next_clock_record: Instant,
     assessor: Assessor,
     next_assessment: Instant,
+    next_reach_check: Instant,
     /// When this manager may try again to give up the leadership because its machine is unfit.
     next_unfit_transfer: Instant,
     leases: Leases,
@@ -163,6 +166,7 @@ impl LeaderState {
                 context.knobs.worker_heartbeat_interval(),
             ),
             next_assessment: now,
+            next_reach_check: now,
             next_unfit_transfer: now,
             leases: Leases::new(context.knobs.worker_lease, now),
             early_calls: Vec::new(),
@@ -499,6 +503,7 @@ impl LeaderState {
                     self.next_liveness_check = self.retry_at;
                 }
             }
+            JobResult::ReachCompared(peer_views) => self.on_reach_compared(&peer_views, now),
             JobResult::LeadershipTransferred(result) => {
                 self.succeeded("transfer leadership to a better connected manager", result);
             }
@@ -596,6 +601,7 @@ impl LeaderState {
         }
         if all_heard && self.suspects_due().is_some_and(|due| now >= due) {
             self.check_suspects(now);
+            self.check_reach(now);
         }
         if let Some(target) = self.transfer_target.take() {
             jobs.push(jobs::transfer_leadership(

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Machines that one worker probes, however large the cluster is.
 pub const TARGETS_MAX: usize = 3;
 /// Published ports that are probed on each of them.
-pub const PORTS_MAX: usize = 4;
+pub const PORTS_MAX: usize = 8;
 /// A probe fails after this time without a connection, at the earliest.
 pub const FAILURE_WINDOW: Duration = Duration::from_secs(4);
 /// Host paths that a worker reports, and the length of one. The others stay unknown.

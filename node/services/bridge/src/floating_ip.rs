@@ -77,6 +77,14 @@ impl KernelAddresses {
         let own = self.own_address(ip).ok_or("it has no default route")?;
         Ok(self.nat.outside(own))
     }
+
+    fn hook_arguments(&self, ip: &FloatingIp) -> Result<Vec<String>, String> {
+        let mut arguments = vec![ip.host()];
+        if ip.dns_name.is_some() {
+            arguments.push(self.public_address(ip)?.to_string());
+        }
+        Ok(arguments)
+    }
 }
 
 impl Addresses for KernelAddresses {
@@ -108,6 +116,18 @@ impl Addresses for KernelAddresses {
                 return Err("the address is part of its own network configuration".to_owned());
             }
             Ok(())
+        })
+    }
+
+    fn verify_hook<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()> {
+        Box::pin(async move {
+            let Some(name) = &ip.hook else { return Ok(()) };
+            let arguments = self.hook_arguments(ip)?;
+            let hook = Hook::find(&self.host, name, ip).await?;
+            hook.verify(&self.host, &arguments).await.map_err(|why| {
+                tracing::warn!("the hook {name} would fail: {why}");
+                format!("the hook {name} would fail with its settings: see the worker's log")
+            })
         })
     }
 
@@ -166,10 +186,7 @@ impl Addresses for KernelAddresses {
     fn announce<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()> {
         Box::pin(async move {
             if let Some(name) = &ip.hook {
-                let mut arguments = vec![ip.host()];
-                if ip.dns_name.is_some() {
-                    arguments.push(self.public_address(ip)?.to_string());
-                }
+                let arguments = self.hook_arguments(ip)?;
                 let hook = Hook::find(&self.host, name, ip).await?;
                 // Its output may contain credentials, so it stays on this machine.
                 return hook.run(&self.host, &arguments).await.map_err(|why| {

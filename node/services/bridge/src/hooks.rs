@@ -65,19 +65,31 @@ impl Hook {
 
     pub(crate) async fn run(&self, host: &Host, arguments: &[String]) -> Result<(), String> {
         let arguments = arguments.join(" ");
-        let output = match self {
-            Hook::Installed(path) => host.run(&format!("{path} {arguments}"), "").await,
-            Hook::BuiltIn(hook) => {
-                let (script, settings) = (hook.script, hook.settings_path());
-                let input = format!("{COMMON_SCRIPT}{script}. {settings}; main \"$@\" </dev/null");
-                host.run(&format!("sh -s {arguments}"), &input).await
-            }
-        };
-        output.map(drop)
+        match self {
+            Hook::Installed(path) => host.run(&format!("{path} {arguments}"), "").await.map(drop),
+            Hook::BuiltIn(hook) => hook.call(host, "main", &arguments).await,
+        }
+    }
+
+    /// Tests the settings of a built-in hook against its provider, and changes nothing. It passes
+    /// while the provider is unavailable.
+    pub(crate) async fn verify(&self, host: &Host, arguments: &[String]) -> Result<(), String> {
+        match self {
+            Hook::Installed(_) => Ok(()),
+            Hook::BuiltIn(hook) => hook.call(host, "dry_run", &arguments.join(" ")).await,
+        }
     }
 }
 
 impl BuiltIn {
+    async fn call(&self, host: &Host, function: &str, arguments: &str) -> Result<(), String> {
+        let (script, settings) = (self.script, self.settings_path());
+        let call = format!("read_settings {settings}; {function} \"$@\" </dev/null");
+        let input = format!("{COMMON_SCRIPT}{script}{call}");
+        let output = host.run(&format!("sh -s {arguments}"), &input).await;
+        output.map(drop)
+    }
+
     fn settings_path(&self) -> String {
         format!("{DIRECTORY}/{}.conf", self.name)
     }

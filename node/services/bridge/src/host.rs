@@ -13,6 +13,7 @@ use crate::{rules, sockets};
 use base::types::TaskId;
 use ipnet::Ipv4Net;
 use rt::{Clock, Env, IoThread};
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::net::Ipv4Addr;
@@ -255,7 +256,7 @@ impl Host {
             .is_ok_and(|links| links.iter().any(|link| link.ifalias == self.label()))
     }
 
-    /// Whether rules and forwarding are still there.
+    /// Whether rules, forwarding and the route of the bridge are still there.
     pub(crate) async fn is_intact(&self, subnet: Subnet) -> bool {
         let listed = self
             .run(
@@ -263,7 +264,16 @@ impl Host {
                 "",
             )
             .await;
-        listed.is_ok_and(|text| text.contains("masquerade")) && self.is_forwarding().await
+        listed.is_ok_and(|text| text.contains("masquerade"))
+            && self.is_forwarding().await
+            && self.has_route(subnet).await
+    }
+
+    /// The route disappears when the bridge goes down or loses its address.
+    async fn has_route(&self, subnet: Subnet) -> bool {
+        let line = format!("ip -4 route show dev {}", subnet.bridge());
+        let listed = self.run(&line, "").await;
+        listed.is_ok_and(|routes| !routes.trim().is_empty())
     }
 
     async fn is_forwarding(&self) -> bool {
@@ -418,11 +428,14 @@ route add default via {gateway}"
             .stderr(Stdio::piped());
         let running = async {
             let mut child = command.spawn()?;
+            let mut group = ProcessGroup::of(&child);
             if let Some(mut stdin) = child.stdin.take() {
                 // A command that ends early says why.
                 stdin.write_all(format!("{input}\n").as_bytes()).await.ok();
             }
-            child.wait_with_output().await
+            let output = child.wait_with_output().await;
+            group.0 = None;
+            output
         };
         let output = self.clock.timeout(COMMAND_MAX, running).await;
         let output = output.unwrap_or_else(|elapsed| Err(io::Error::other(elapsed)));
@@ -433,6 +446,23 @@ route add default via {gateway}"
         let stderr = String::from_utf8_lossy(&output.stderr);
         let stderr: Vec<&str> = stderr.lines().take(2).map(str::trim).collect();
         Err(format!("{program} failed: {}", stderr.join("; ")))
+    }
+}
+
+/// Kills the children of an abandoned command. Those of a hook could later steal an address.
+struct ProcessGroup(Option<Pid>);
+
+impl ProcessGroup {
+    fn of(leader: &tokio::process::Child) -> Self {
+        ProcessGroup(leader.id().and_then(|id| Pid::from_raw(id.cast_signed())))
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        if let Some(group) = self.0 {
+            kill_process_group(group, Signal::KILL).ok(); // All of them may have ended.
+        }
     }
 }
 

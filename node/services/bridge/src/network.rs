@@ -280,7 +280,8 @@ impl Bridge {
                 None if self.problem().is_none() => continue,
                 Some(device) if !self.host.is_intact(device.subnet).await => {
                     tracing::warn!(
-                        "the rules or the forwarding for containers are missing: restoring them"
+                        "the rules, the forwarding or the bridge for containers are missing: \
+                         restoring them"
                     );
                     device.applied = None;
                 }

@@ -3,6 +3,7 @@
 
 use crate::sockets::{DNS_PORT, PROXY_PORT};
 use crate::subnet::{Subnet, mac, veth};
+use proxy::machine_probe::SOURCE_PORTS;
 use rt::real::container_mark::CONTAINER_TTL;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -99,6 +100,8 @@ table bridge {table} {{
     /// `connecting`, and goes to the proxy, which waits for a task. A container's refusal gets a
     /// wrong acknowledgment number, so the client ignores it and repeats its SYN at once. Invalid
     /// packets are not translated, and would make their receiver reset the connection.
+    ///
+    /// No container leaves the machine with a source port of its probes, which would then fail.
     fn ip_table(&self) -> String {
         let subnet = self.subnet;
         let (table, bridge, gateway) = (subnet.table(), subnet.bridge(), subnet.gateway());
@@ -111,6 +114,8 @@ table bridge {table} {{
             format!("ip saddr {{ {internal} }} jump internal")
         };
         let probe = subnet.probe();
+        let outgoing = format!(r#"ip saddr {own} ip daddr != {own} oifname != "{bridge}""#);
+        let (first_probe_port, last_probe_port) = (SOURCE_PORTS.start, SOURCE_PORTS.end - 1);
         let syn = "ip saddr . tcp sport . ip daddr";
         let both = "meta l4proto { tcp, udp } th";
         let host_ports = match self.publish {
@@ -192,7 +197,8 @@ table ip {table} {{
   }}
   chain postrouting {{
     type nat hook postrouting priority 100;
-    ip saddr {own} ip daddr != {own} oifname != "{bridge}" masquerade
+    {outgoing} tcp sport {first_probe_port}-{last_probe_port} masquerade to :1024-65535
+    {outgoing} masquerade
   }}
 }}
 "#

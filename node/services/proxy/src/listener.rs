@@ -45,7 +45,7 @@ const NAMED_IDLE_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// it at once could cross the next request of a busy client. A floating IP moves soon after.
 pub(crate) const CLOSING_IDLE_MAX: Duration = Duration::from_millis(400);
 
-/// Connections to the probe port. They have a limit of their own, which no client can use up.
+/// Connections to the probe port: from the addresses of workers, and again from all others.
 const PROBES_MAX: usize = 256;
 /// Published ports that it offers for probes.
 const PROBED_PORTS_MAX: usize = 8;
@@ -471,7 +471,8 @@ impl Proxy {
 
     /// Never waits for a free place, so that a flood cannot make the machine look unfit.
     async fn serve_probes(&self, mut listener: Box<dyn Listener>) {
-        let permits = Arc::new(Semaphore::new(PROBES_MAX));
+        let of_workers = Arc::new(Semaphore::new(PROBES_MAX));
+        let of_others = Arc::new(Semaphore::new(PROBES_MAX));
         let probers = Addresses::default();
         loop {
             let Ok((stream, peer)) = listener.accept().await else {
@@ -483,8 +484,16 @@ impl Proxy {
                 continue;
             }
 
-            let count = client_of(&peer).map(|it| probers.add(it, permits.available_permits() / 2));
-            if let Ok(permit) = Arc::clone(&permits).try_acquire_owned()
+            let (client, table) = (client_of(&peer), self.table());
+            let mut workers = table.worker_addresses.values();
+            let permits = if workers.any(|address| client_of(address) == client) {
+                &of_workers
+            } else {
+                &of_others
+            };
+
+            let count = client.map(|it| probers.add(it, permits.available_permits() / 2));
+            if let Ok(permit) = Arc::clone(permits).try_acquire_owned()
                 && !matches!(count, Some(None))
             {
                 self.answer_probe(stream, (permit, count));
@@ -497,7 +506,7 @@ impl Proxy {
         let table = self.table();
         let greeting = Greeting {
             public_address: table.probe.as_ref().and_then(|it| it.public_address),
-            ports: self.ports_to_probe(),
+            ports: self.ports_to_probe(&table),
         };
         let own = table.probe.as_ref().map(|it| it.identity);
 
@@ -509,18 +518,29 @@ impl Proxy {
         });
     }
 
-    /// The published ports that matter most: those of routes, then the lowest.
-    fn ports_to_probe(&self) -> Vec<u16> {
+    /// The published ports that matter most: those of routes, then the lowest of each stack in
+    /// turn, so that a stack with many ports does not hide its neighbours.
+    fn ports_to_probe(&self, table: &Table) -> Vec<u16> {
         if self.permits.available_permits() == 0 {
             return Vec::new();
         }
 
+        let mut counts = BTreeMap::new();
         let mut ports = Vec::new();
         for ((host, port), frontend) in lock(&self.listening).iter() {
             let frontend = frontend.borrow();
-            if *host == self.host && frontend.is_public() {
-                ports.push((matches!(*frontend, Frontend::Published(..)), *port));
+            if *host != self.host || !frontend.is_public() {
+                continue;
             }
+
+            let mut turn = 0;
+            if let Frontend::Published(id, _) = *frontend {
+                let stack = table.services.get(&id).and_then(|it| it.stack.as_ref());
+                let count = counts.entry(stack).or_insert(0);
+                *count += 1;
+                turn = *count;
+            }
+            ports.push((turn, *port));
         }
         ports.sort_unstable();
         let first = ports.into_iter().take(PROBED_PORTS_MAX);

@@ -24,6 +24,8 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 const LEADERLESS_MAX: Duration = Duration::from_secs(4);
 /// Interval of checkpoints if there are too few writes to cause any.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval at which a follower makes sure that it can forward requests to its leader.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What a leader asks the other members before it changes them.
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -75,6 +77,8 @@ struct Monitor {
     state: ReplicaState,
     leader_seen_at: Instant,
     saved_at: Instant,
+    /// The leader that was last pinged, and when.
+    last_ping: (NodeId, Instant),
     has_removed_corrupt: bool,
 }
 
@@ -87,6 +91,7 @@ pub(crate) async fn run(context: Arc<Context>, replica: Arc<Replica>) {
         state: ReplicaState::Behind,
         leader_seen_at: clock.now(),
         saved_at: clock.now(),
+        last_ping: (NodeId(0), clock.now()),
         has_removed_corrupt: false,
     };
     loop {
@@ -125,6 +130,7 @@ impl Monitor {
         if raft.is_quiet && !context.is_reachable(raft.leader) {
             context.groups.report_lost(id, raft.leader).await?;
         }
+        self.ping_leader(raft.leader);
 
         let promoted = *lock(&self.replica.promotion);
         if group.promotion.is_some() && group.promotion != promoted {
@@ -160,6 +166,19 @@ impl Monitor {
         } else {
             BUSY_INTERVAL
         })
+    }
+
+    /// Keeps the connection for requests open. If the leader's machine stops accepting new ones,
+    /// it still leads, and a new writer here can attach only through this connection.
+    fn ping_leader(&mut self, leader: NodeId) {
+        let (context, (last_leader, at)) = (&self.context, self.last_ping);
+        let now = context.env.clock.now();
+        let is_due = leader != last_leader || now.since(at) >= PING_INTERVAL;
+        if is_due && leader != context.me && context.is_reachable(leader) {
+            self.last_ping = (leader, now);
+            // The call queues the request, and its response does not matter.
+            drop(context.call(leader, self.replica.group, Service::Monitor, &[]));
+        }
     }
 
     async fn next_state(&mut self, raft: &GroupStatus, image: &Status) -> ReplicaState {

@@ -10,6 +10,7 @@ use base::types::TaskId;
 use rt::net::BoxFuture;
 use rt::processes::{Freezing, Frozen};
 use rt::{Clock, Instant};
+use scenarios::failure;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use worker::core::types::RunningAttempt;
@@ -88,10 +89,10 @@ impl Executor for SimExecutor {
         self.networking.clone()
     }
 
-    /// `/only-on/w1/w3` exists on these two machines. Other paths are not simulated.
+    /// `/only-on/w1/w3` exists on these two machines, and other paths on all.
     fn has_host_path(&self, path: &str) -> Option<bool> {
-        let mut hosts = path.strip_prefix("/only-on/")?.split('/');
-        Some(hosts.any(|host| host == self.machine.0.host))
+        let is_listed = |hosts: &str| hosts.split('/').any(|host| host == self.machine.0.host);
+        Some(path.strip_prefix("/only-on/").is_none_or(is_listed))
     }
 
     fn prepare(
@@ -107,7 +108,12 @@ impl Executor for SimExecutor {
             this.pause(behaviour.prepare).await;
             let mut binds = assignment.spec.container.binds.iter();
             if binds.any(|bind| this.has_host_path(&bind.source) == Some(false)) {
-                return Err(temporary_error("cannot mount a host path: no such file"));
+                this.machine.0.process_log.fail(failure!(
+                    Predictions,
+                    "host_path_ignored: {} lacks a path of task {}",
+                    this.machine.0.host,
+                    assignment.task
+                ));
             }
             if this.machine.is_failing() || this.machine.random_bool(behaviour.prepare_fails) {
                 return Err(temporary_error("cannot fetch the task's files now"));

@@ -78,6 +78,11 @@ pub(crate) fn conditions(fleet: &Fleet) -> Vec<HealthCondition> {
             State::Disabled if !fleet.view.is_suspended => {
                 (ConditionKind::FloatingIpDegraded, info.problem?)
             }
+            State::Up if ip.is_reached == Some(false) => (
+                ConditionKind::FloatingIpDegraded,
+                "the only other running machine does not reach it: check the public links of both"
+                    .to_owned(),
+            ),
             State::Up if info.candidates.len() == 1 && !info.unable.is_empty() => (
                 ConditionKind::FloatingIpDegraded,
                 format!("only {} can hold it", info.candidates[0]),
@@ -146,7 +151,9 @@ fn info(fleet: &Fleet, ip: &FloatingIp) -> FloatingIpInfo {
         candidates: candidates.map(|id| fleet.view.worker_name(id)).collect(),
         unable: unable.collect(),
         problem: problem.map(str::to_owned),
-        is_reached: ip.is_reached,
+        is_reached: ip
+            .is_reached
+            .filter(|is_reached| !is_reached || state == State::Up),
     }
 }
 
@@ -155,6 +162,9 @@ fn state(fleet: &Fleet, ip: &FloatingIp) -> (State, Option<&'static str>) {
     let mut workers = fleet.view.workers.values();
     let awaits_reports = workers
         .any(|worker| worker.status == Status::Ready && !ip.workers.contains_key(&worker.id));
+    // A single prober may be at fault itself.
+    let running = fleet.view.workers.values().filter(|it| !it.is_gone());
+    let is_unreached = ip.is_reached == Some(false) && running.count() > 2;
     match (ip.phase, holder.and_then(|id| ip.workers.get(&id))) {
         (Phase::Restored, _) => (
             State::Disabled,
@@ -164,13 +174,13 @@ fn state(fleet: &Fleet, ip: &FloatingIp) -> (State, Option<&'static str>) {
         (Phase::Refused, _) | (_, Some(AddressStatus::InUse)) => {
             (State::Down, Some("another host uses it"))
         }
-        (_, Some(_)) if ip.is_reached == Some(false) && ip.dns_name.is_some() => (
+        (_, Some(_)) if is_unreached && ip.dns_name.is_some() => (
             State::Down,
             Some(
                 "the name does not lead to its holder: wait for its TTL, and check the hook's log",
             ),
         ),
-        (_, Some(_)) if ip.is_reached == Some(false) => (
+        (_, Some(_)) if is_unreached => (
             State::Down,
             Some("probes do not reach its holder: check its route, and the hook's log"),
         ),

@@ -20,6 +20,7 @@ use api_types::slo::{CascadeRoot, Percentiles};
 use api_types::traffic::{CallsAnswer, NodeTraffic, ServiceCalls, TrafficAnswer, WorkerTraffic};
 use base::error::Error;
 use base::types::ServiceId;
+use cluster_types::fitness::MachineFault;
 use fleet::Fleet;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, stream};
@@ -228,7 +229,10 @@ pub(crate) async fn worker_conditions(api: &Api, cluster: &ClusterState) -> Vec<
             mut disk_account,
         } = health.unwrap_or_default();
         disks::complete(api, cluster, &name, &mut disk_account);
-        let disk = disks::problem(api, &disk_account, disk);
+        // A disk that has failed is not full, and its verdict has the remedy.
+        let verdict = cluster.fleet.worker(&name).and_then(|it| it.fitness.tasks);
+        let disk = disks::problem(api, &disk_account, disk)
+            .filter(|_| verdict != Some(MachineFault::DiskFailed));
         found.extend(disks::of_full_volumes(api, cluster, &name, &disk_account));
         let port = unpublished
             .into_iter()

@@ -2,7 +2,7 @@
 API_URL=https://api.cloudflare.com/client/v4
 TTL=60
 
-main() {
+look_up() {
     name=$1 address=${PUBLIC_IP:-$2}
     case ${PUBLIC_IP:+given}$2 in
     10.* | 192.168.* | 172.1[6-9].* | 172.2[0-9].* | 172.3[01].*)
@@ -13,6 +13,10 @@ main() {
     type=$(record_type "$address")
     records=/zones/${ZONE_ID:?set it in cloudflare.conf}/dns_records
     list=$(api GET "$records?type=$type&name=$name")
+}
+
+main() {
+    look_up "$@"
 
     # An existing record keeps its other settings, such as `proxied`.
     case $(query "$list" '.result | length') in

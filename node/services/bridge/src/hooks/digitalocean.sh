@@ -2,13 +2,17 @@
 API_URL=https://api.digitalocean.com/v2
 METADATA_URL=http://169.254.169.254/metadata/v1/id
 
-main() {
+look_up() {
     address=$1
     [ "$(record_type "$address")" = A ] || fail "only IPv4 addresses are supported"
     droplet=$(own_id)
+    current=$(api GET "/reserved_ips/$address")
+}
+
+main() {
+    look_up "$@"
 
     # Assigning an address to the Droplet that has it is an error.
-    current=$(api GET "/reserved_ips/$address")
     [ "$(query "$current" .reserved_ip.droplet.id)" != "$droplet" ] || return 0
 
     actions=/reserved_ips/$address/actions

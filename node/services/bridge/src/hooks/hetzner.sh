@@ -2,7 +2,7 @@
 API_URL=https://api.hetzner.cloud/v1
 METADATA_URL=http://169.254.169.254/hetzner/v1/metadata/instance-id
 
-main() {
+look_up() {
     address=$1
     server=$(own_id)
 
@@ -16,6 +16,10 @@ main() {
         found=$(query "$list" "first($select)" --arg address "$address")
         page=$(query "$list" .meta.pagination.next_page)
     done
+}
+
+main() {
+    look_up "$@"
     [ "$(query "$found" .server)" != "$server" ] || return 0
 
     actions=/floating_ips/$(query "$found" .id)/actions

@@ -56,6 +56,10 @@ impl Fleet {
         let id = ServiceId(at.index);
         let mut service = Service::new(id, spec.clone());
         service.reset_schedule(at.time_ms);
+        if at.feature_level >= base::feature_level::V0_3 && !spec.host_paths().is_empty() {
+            // The scheduler waits from this time on for the workers' reports of these paths.
+            service.rollout.started_ms = at.time_ms;
+        }
         self.view.services.insert(id, service);
         let details = ServiceDetails {
             created_ms: at.time_ms,

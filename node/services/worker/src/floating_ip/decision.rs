@@ -8,6 +8,7 @@
 use super::DRAIN_MAX;
 use base::types::WorkerId;
 use rt::{Instant, TimeScale};
+use std::net::IpAddr;
 use std::time::Duration;
 use worker_protocol::floating_ip::{
     AddressReport, AddressStatus, FloatingIp, FloatingIpPhase as Phase, REASON_CHARS_MAX,
@@ -28,6 +29,8 @@ const FAILURE_GRACE: Duration = Duration::from_secs(3);
 const HANDOVER_DELAY: Duration = Duration::from_millis(700);
 /// Longer than a hook may run. Also the pause after a failure.
 const TAKEOVER_MAX: Duration = Duration::from_secs(25);
+/// Interval at which a hook is repeated if no probe can tell whether the address still arrives.
+const UNPROBED_REPETITION: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
@@ -42,6 +45,8 @@ pub(super) enum Action {
     /// The same, unless another host responds. An announcement could reach clients whose new
     /// holder this machine does not reach.
     RenewIfFree,
+    /// Renew it without holding it: a provider routes it here until a hook succeeds elsewhere.
+    Keep,
     /// Let new connections wait for the next holder.
     Pause,
     /// Release the address unless it has open connections.
@@ -59,6 +64,11 @@ pub(super) struct Decision {
     claimed: Option<(u64, Instant)>,
     last_claim: Instant,
     paused_generation: u64,
+    /// When it last held or kept an address that has a hook. None: it has released it since.
+    last_kept: Option<Instant>,
+    /// The address to which a DNS name must point, and that of the last hook that succeeded.
+    dns_target: Option<IpAddr>,
+    announced_dns_target: Option<IpAddr>,
     /// None after a start: an earlier process may have left the address.
     status: Option<AddressStatus>,
     /// When the holder acts again.
@@ -81,6 +91,9 @@ impl Decision {
             claimed: None,
             last_claim: now,
             paused_generation: 0,
+            last_kept: None,
+            dns_target: None,
+            announced_dns_target: None,
             status: None,
             due: now,
             last_out_of_contact: now,
@@ -106,6 +119,10 @@ impl Decision {
         }
     }
 
+    pub(super) fn set_dns_target(&mut self, target: IpAddr) {
+        self.dns_target = Some(target);
+    }
+
     /// `heard` is when the leader last responded to this worker.
     pub(super) fn step(
         &mut self,
@@ -128,6 +145,13 @@ impl Decision {
             if ip.phase == Phase::Handover {
                 self.due = now.plus(HANDOVER_DELAY);
             }
+        }
+        if let Some(at) = self.last_kept
+            && ip.phase == Phase::Failover
+            && (ip.holder != Some(own) || self.problem.is_some())
+        {
+            let is_due = self.is_holding() || now.since(at) >= self.scale.of(RENEWAL);
+            return is_due.then_some(Action::Keep);
         }
         if ip.holder != Some(own) {
             return self.step_down(ip, now);
@@ -163,7 +187,8 @@ impl Decision {
     }
 
     /// A cloud cannot be probed, and keeps its route across reboots. So the hook runs only after a
-    /// move, and once more when the hook of a previous holder must have ended.
+    /// move, once more when the hook of a previous holder must have ended, and if the route or the
+    /// DNS record may be stale.
     fn hook_action(&self, ip: &FloatingIp, is_just_chosen: bool, now: Instant) -> Action {
         let has_caught_up = self.has_caught_up(now);
         let is_due = match self.first_claim(ip) {
@@ -174,7 +199,13 @@ impl Decision {
                     && now.since(at) >= self.scale.of(TAKEOVER_MAX)
             }
         };
-        if is_due { Action::Claim } else { Action::Renew }
+        let may_be_stale = self.dns_target != self.announced_dns_target
+            || ip.is_reached.is_none() && now.since(self.last_claim) >= UNPROBED_REPETITION;
+        if is_due || has_caught_up && may_be_stale {
+            Action::Claim
+        } else {
+            Action::Renew
+        }
     }
 
     fn step_down(&mut self, ip: &FloatingIp, now: Instant) -> Option<Action> {
@@ -191,7 +222,8 @@ impl Decision {
         {
             return Some(Action::Drain);
         }
-        (self.status != Some(AddressStatus::Ready)).then_some(Action::Release)
+        let is_released = self.status == Some(AddressStatus::Ready) && self.last_kept.is_none();
+        (!is_released).then_some(Action::Release)
     }
 
     /// Takes the result of an action.
@@ -203,11 +235,18 @@ impl Decision {
         now: Instant,
     ) {
         let first_claim = self.first_claim(ip);
+        let is_repeated = first_claim.is_some() || ip.phase == Phase::Active;
+        if ip.hook.is_some() && result.is_ok() {
+            self.last_kept = (action != Action::Release).then_some(now);
+            if action == Action::Claim {
+                self.announced_dns_target = self.dns_target;
+            }
+        }
         match result {
             Ok(status) => self.status = Some(status),
             // None of these is a reason to move an address that works.
             Err(_) if matches!(action, Action::Pause | Action::Drain) => {}
-            Err(_) if action == Action::Claim && ip.hook.is_some() && first_claim.is_some() => {}
+            Err(_) if action == Action::Claim && ip.hook.is_some() && is_repeated => {}
             Err(why) => {
                 (self.status, self.problem) =
                     (None, Some((why, now.plus(self.scale.of(TAKEOVER_MAX)))));
@@ -311,6 +350,36 @@ mod tests {
             let action = step(&mut new_decision(saved), &granted(phase, hook), 0);
             assert_eq!(action, Some(expected), "{saved:?} {phase:?} {hook:?}");
         }
+    }
+
+    #[test]
+    fn a_former_holder_keeps_the_address_until_a_hook_succeeds_elsewhere() {
+        let (mut decision, mut ip) = (new_decision(None), granted(Phase::Active, Some("cloud")));
+        step(&mut decision, &ip, 0);
+
+        (ip.holder, ip.generation, ip.phase) = (Some(WorkerId(2)), 8, Phase::Failover);
+        for second in [1, 6] {
+            let action = decision.step(&ip, OWN, at(second), at(second));
+            assert_eq!(action, Some(Action::Keep));
+            decision.done(&ip, Action::Keep, Ok(AddressStatus::Ready), at(second));
+            assert_eq!(decision.step(&ip, OWN, at(second), at(second + 1)), None);
+        }
+
+        ip.phase = Phase::Active;
+        assert_eq!(decision.step(&ip, OWN, at(8), at(8)), Some(Release));
+    }
+
+    #[test]
+    fn the_hook_of_a_dns_name_runs_again_for_a_new_address() {
+        let (mut decision, ip) = (new_decision(None), granted(Phase::Failover, Some("dns")));
+        decision.set_dns_target([198, 51, 100, 1].into());
+        assert_eq!(step(&mut decision, &ip, 0), Some(Claim));
+        assert_eq!(step(&mut decision, &ip, 10), Some(Renew));
+
+        decision.set_dns_target([198, 51, 100, 2].into());
+        assert_eq!(step(&mut decision, &ip, 15), Some(Claim));
+        assert_eq!(step(&mut decision, &ip, 20), Some(Renew));
+        assert_eq!(step(&mut decision, &ip, 135), Some(Claim), "no probe works");
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod decision;
 use crate::config::WorkerConfig;
 use crate::manager_client::outbox::Outbox;
 use crate::traffic::{Catalog, Local};
+use base::sync::lock;
 use base::types::WorkerId;
 use decision::{Action, Decision};
 use futures::StreamExt;
@@ -13,11 +14,12 @@ use futures::stream::FuturesUnordered;
 use rt::net::BoxFuture;
 use rt::{Clock, Instant};
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
-use worker_protocol::floating_ip::{AddressStatus, FloatingIp};
+use worker_protocol::floating_ip::{AddressStatus, FloatingIp, FloatingIpPhase};
 
 /// The kernel removes an address that is not renewed for this time. So it outlasts a restart of the
 /// worker, but disappears soon after a dead worker has been marked down and replaced.
@@ -26,6 +28,8 @@ pub const LIFETIME: Duration = Duration::from_secs(40);
 pub const DRAIN_MAX: Duration = Duration::from_secs(15);
 /// See [`Addresses::pause`].
 pub const PAUSE_MAX: Duration = Duration::from_secs(3);
+/// Pause after a test of a hook: if it has passed, and if it has failed.
+const VERIFY_PAUSE: (Duration, Duration) = (Duration::from_secs(600), Duration::from_secs(20));
 
 /// The error is a sentence for the operator.
 pub type Outcome<'a, T> = BoxFuture<'a, Result<T, String>>;
@@ -53,6 +57,9 @@ impl Nat {
 pub trait Addresses: Send + Sync {
     /// Whether published ports would work at this address. Changes nothing.
     fn check<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()>;
+
+    /// Whether the provider accepts the settings of the hook. Changes nothing, but may be slow.
+    fn verify_hook<'a>(&'a self, ip: &'a FloatingIp) -> Outcome<'a, ()>;
 
     /// This machine's own address on the interface at which this one would arrive.
     fn own_address(&self, ip: &FloatingIp) -> Option<IpAddr>;
@@ -152,9 +159,37 @@ impl FloatingIps {
 
     async fn follow(
         &self,
+        ip: FloatingIp,
+        saved_generation: Option<u64>,
+        wanted: watch::Receiver<Wanted>,
+    ) -> IpAddr {
+        let verified = Mutex::new(Ok(()));
+        let verifying = async {
+            if ip.hook.is_none() {
+                return std::future::pending::<Infallible>().await;
+            }
+            loop {
+                let result = self.addresses.verify_hook(&ip).await;
+                let pause = result.as_ref().map_or(VERIFY_PAUSE.1, |()| VERIFY_PAUSE.0);
+                *lock(&verified) = result;
+                self.clock.sleep(pause).await;
+            }
+        };
+
+        tokio::select! {
+            biased; // Only one of them ends.
+            address = self.hold(ip.clone(), saved_generation, wanted, &verified) => address,
+            never = verifying => match never {},
+        }
+    }
+
+    /// `verified` has the last result of [`Addresses::verify_hook`].
+    async fn hold(
+        &self,
         mut ip: FloatingIp,
         saved_generation: Option<u64>,
         mut wanted: watch::Receiver<Wanted>,
+        verified: &Mutex<Result<(), String>>,
     ) -> IpAddr {
         let mut decision =
             Decision::new(saved_generation, self.clock.time_scale(), self.clock.now());
@@ -171,7 +206,19 @@ impl FloatingIps {
             if checked.is_ok() {
                 self.note_public_address(&ip);
             }
-            decision.checked(checked, now);
+            if ip.dns_name.is_some()
+                && let Some(target) = self.addresses.own_address(&ip)
+            {
+                decision.set_dns_target(target);
+            }
+            // A holder needs no hook to go on serving.
+            let is_serving = ip.holder == Some(own) && ip.phase == FloatingIpPhase::Active;
+            let verified = if is_serving {
+                Ok(())
+            } else {
+                lock(verified).clone()
+            };
+            decision.checked(checked.and(verified), now);
             if let Some(action) = decision.step(&ip, own, heard, now) {
                 let result = self.carry_out(&ip, action).await;
                 let is_leaving = matches!(action, Action::Pause | Action::Drain);
@@ -231,6 +278,10 @@ impl FloatingIps {
                 self.addresses.announce(ip).await?;
             }
             Action::Renew | Action::RenewIfFree => self.addresses.add(ip).await?,
+            Action::Keep => {
+                self.addresses.add(ip).await?;
+                return Ok(AddressStatus::Ready);
+            }
             Action::Pause => self.addresses.pause(ip).await?,
             Action::Drain | Action::Release => {
                 self.addresses.remove(ip).await?;
