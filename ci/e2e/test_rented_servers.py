@@ -137,6 +137,25 @@ def test_a_floating_ip_leaves_a_failed_public_link(hook, provider, new_cluster):
     assert tasks() == before
 
 
+def test_health_warns_of_standbys_with_a_wrong_token(provider, new_cluster):
+    cluster = new_cluster(topology=TwoInterfaces)
+    deploy(cluster)
+    holder = cluster[cluster.json(f"floating-ip add {FLOATING_IP} --hook hetzner")["holder"]]
+
+    settings = rented.HOOKS / "hetzner.conf"
+    settings.write_text(settings.read_text().replace(rented.TOKEN, " revoked"))
+    for machine in cluster:
+        if machine is not holder:
+            machine.power_off()
+            machine.boot()
+    until("health warns", lambda: f"only {holder.name} can hold it" in holder.try_cli("cluster health")[1], 60)
+    assert serves(FLOATING_IP)
+    assert all("revoked" not in machine.log() for machine in cluster)
+
+    settings.write_text(settings.read_text().replace("revoked", rented.TOKEN))
+    until("the standbys are back", lambda: len(floating_ip(cluster)["candidates"]) == 3, 60)
+
+
 def test_a_record_at_cloudflare_follows_the_holder(provider, new_cluster):
     cluster = new_cluster(topology=TwoInterfaces)
     deploy(cluster)
@@ -160,11 +179,11 @@ def name_server():
     """BIND with the zone of `NAME`, as the resolver of the machines that boot afterwards."""
     here = Path.cwd()
     Path("tsig.key").write_text(run("tsig-keygen", "seaworthy"))
-    Path("zone").write_text(f"$TTL 1\n@ SOA ns admin 1 60 60 60 1\n@ NS ns\nns A {GATEWAY}\n")
+    Path("zone").write_text(f"$TTL 1\n@ SOA ns admin 1 60 60 60 1\n@ NS ns\nns A {GATEWAY}\nalias CNAME ns\n")
     Path("named.conf").write_text(f"""include "{here}/tsig.key"; controls {{ }};
         options {{ directory "{here}"; pid-file none; session-keyfile none; recursion no;
                    listen-on {{ {GATEWAY}; }}; listen-on-v6 {{ none; }}; }};
-        zone "example.test" {{ type primary; file "zone"; update-policy {{ grant seaworthy name {NAME} A; }}; }};""")
+        zone "example.test" {{ type primary; file "zone"; update-policy {{ grant seaworthy zonesub A; }}; }};""")
     Path("resolv.conf").write_text(f"nameserver {GATEWAY}\n")
 
     with contextlib.ExitStack() as cleanup, open("named.log", "w") as log:
@@ -186,6 +205,8 @@ def test_a_record_in_bind_follows_the_holder(workdir, new_cluster):
         deploy(cluster)
         first = cluster[cluster.json(f"floating-ip add {NAME} --hook rfc2136")["holder"]]
         assert target() == first.address and serves(NAME)
+        code, output = first.try_cli("floating-ip add alias.example.test --hook rfc2136")
+        assert code != 0 and "see the worker's log" in output, output
         wait_for_probes(cluster)
 
         run("nsupdate", "-k", "tsig.key", stdin=f"server {GATEWAY}\nupdate delete {NAME} A\nsend\n")
