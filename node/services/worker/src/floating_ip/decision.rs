@@ -411,7 +411,8 @@ mod tests {
 
     #[test]
     fn a_hook_runs_twice_after_a_move() {
-        let (mut decision, ip) = (new_decision(None), granted(Phase::Failover, Some("cloud")));
+        let (mut decision, mut ip) = (new_decision(None), granted(Phase::Failover, Some("cloud")));
+        ip.is_reached = Some(true);
         let runs = (0..200).filter(|second| step(&mut decision, &ip, *second) == Some(Claim));
         assert_eq!(runs.count(), 2);
     }
