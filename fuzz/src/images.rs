@@ -75,7 +75,7 @@ fn unpack_confined(unpack: impl FnOnce(&Path, &Path) -> io::Result<()>) -> bool 
 /// Corrects the checksum of each block that looks like a header.
 fn repaired_tar(input: &[u8]) -> Vec<u8> {
     let mut archive = input.to_vec();
-    let blocks = archive.chunks_exact_mut(TAR_BLOCK_BYTES);
+    let blocks = archive.as_chunks_mut::<TAR_BLOCK_BYTES>().0.iter_mut();
     for header in blocks.filter(|block| block[257..].starts_with(b"ustar")) {
         header[148..156].fill(b' ');
         let sum: u32 = header.iter().copied().map(u32::from).sum();

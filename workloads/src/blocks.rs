@@ -31,7 +31,7 @@ impl Stamp {
     /// The stamps in a file of any format that neither compresses nor encrypts. It samples the
     /// middle of each sector, which finds each whole block several times.
     pub fn find_all(bytes: &[u8]) -> impl Iterator<Item = Stamp> {
-        bytes.chunks_exact(512).filter_map(|sector| {
+        bytes.as_chunks::<512>().0.iter().filter_map(|sector| {
             let mut pairs = sector[256..].windows(2 * STAMP_BYTES).take(STAMP_BYTES);
             pairs.find_map(Stamp::repeated_in)
         })
@@ -171,7 +171,7 @@ impl History {
 
     /// Judges a read that has succeeded.
     pub fn read(&mut self, mark: Mark, first_block: u64, data: &[u8]) -> Result<(), String> {
-        for (block, bytes) in (first_block..).zip(data.chunks_exact(BLOCK_BYTES)) {
+        for (block, bytes) in (first_block..).zip(data.as_chunks::<BLOCK_BYTES>().0) {
             let found = Stamp::repeated_in(bytes);
             if found.is_none() && *bytes != [0_u8; BLOCK_BYTES] {
                 return Err(format!("block {block} is torn or corrupt"));

@@ -6,7 +6,7 @@
 //! cluster works. Pure: random numbers are an argument.
 
 use fleet::{Command, PutCondition};
-use rand::Rng;
+use rand::RngExt;
 use scheduler::model::Status;
 use service::Spec;
 use service::spec::{Health, HealthCheck, Order};
@@ -106,7 +106,7 @@ impl Churn {
     }
 
     /// Draws the next change. `workers` are the workers that may be drained.
-    pub fn next(&mut self, workers: &[String], rng: &mut impl Rng) -> Step {
+    pub fn next(&mut self, workers: &[String], rng: &mut impl RngExt) -> Step {
         self.next += 1;
         let names: Vec<String> = self.wanted.keys().cloned().collect();
         let dice = rng.random_range(0..100);
@@ -168,7 +168,7 @@ impl Churn {
     }
 
     /// Draws a change of a worker.
-    fn change_worker(&mut self, workers: &[String], rng: &mut impl Rng) -> Step {
+    fn change_worker(&mut self, workers: &[String], rng: &mut impl RngExt) -> Step {
         let name = workers[rng.random_range(0..workers.len())].clone();
         let dice = rng.random_range(0..100);
         if let Some(name) = self.removed_workers.first().cloned().filter(|_| dice < 40) {
@@ -207,7 +207,7 @@ impl Churn {
     }
 
     /// Creates a service with an unused name.
-    fn create(&mut self, rng: &mut impl Rng) -> Command {
+    fn create(&mut self, rng: &mut impl RngExt) -> Command {
         let spec = self.spec(format!("s{}", self.next), rng);
         let wanted = ExpectedService {
             spec: spec.clone(),
@@ -218,7 +218,7 @@ impl Churn {
     }
 
     /// Changes the number of copies.
-    fn scale(&mut self, name: String, rng: &mut impl Rng) -> Command {
+    fn scale(&mut self, name: String, rng: &mut impl RngExt) -> Command {
         let replicas = rng.random_range(0..=COPIES_MAX);
         if let Some(wanted) = self.wanted.get_mut(&name) {
             wanted.spec.replicas = replicas;
@@ -228,7 +228,7 @@ impl Churn {
 
     /// Updates a service to a new version. The condition refuses a late repetition that arrives
     /// after the service was removed.
-    fn update(&mut self, name: String, rng: &mut impl Rng) -> Command {
+    fn update(&mut self, name: String, rng: &mut impl RngExt) -> Command {
         let spec = self.spec(name.clone(), rng);
         let wanted = ExpectedService {
             spec: spec.clone(),
@@ -242,7 +242,7 @@ impl Churn {
     }
 
     /// Drains a worker, or activates the one that is drained.
-    fn toggle(&mut self, workers: &[String], rng: &mut impl Rng) -> Command {
+    fn toggle(&mut self, workers: &[String], rng: &mut impl RngExt) -> Command {
         if let Some(name) = self.drained.take() {
             return set(name, Availability::Active);
         }
@@ -257,7 +257,7 @@ impl Churn {
     }
 
     /// Draws a specification with a command that was never used before.
-    fn spec(&self, name: String, rng: &mut impl Rng) -> Spec {
+    fn spec(&self, name: String, rng: &mut impl RngExt) -> Spec {
         let speedup = self.speedup.unwrap_or(1);
         let slow = format!("{}ms", rng.random_range(0..3_000) / speedup);
         let tag = format!("t{}", self.next);

@@ -10,7 +10,7 @@
 //! steps destroys a disk or removes a member only while all other members are intact.
 
 use crate::sampling::share;
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use scenarios::{
     Action, Cluster, Crash, CutDirection, CutShape, Family, Random, Scenario, Span, Step, Target,

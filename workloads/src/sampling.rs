@@ -5,7 +5,7 @@
 //! because only the simulation has them.
 
 use crate::keys::{ClientConfig, Kind};
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use scenarios::{Action, Scenario, Span, Step};
 use serde::{Deserialize, Serialize};

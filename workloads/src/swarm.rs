@@ -3,7 +3,7 @@
 //! With all operations in every run, some would always undo the work of others: deletes keep a
 //! store small, and reads keep a queue empty. See Groce et al., "Swarm Testing" (ISSTA 2012).
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ pub enum Scale {
 }
 
 impl Scale {
-    pub fn draw(rng: &mut impl Rng) -> Scale {
+    pub fn draw(rng: &mut impl RngExt) -> Scale {
         match rng.random_range(0..100) {
             0..80 => Scale::Small,
             80..96 => Scale::Medium,
@@ -27,7 +27,7 @@ impl Scale {
     }
 
     /// Draws a count from the upper two thirds of this scale's maximum.
-    pub fn count(self, maxima: [u32; 3], rng: &mut impl Rng) -> u32 {
+    pub fn count(self, maxima: [u32; 3], rng: &mut impl RngExt) -> u32 {
         let max = maxima[self as usize];
         rng.random_range(max.div_ceil(3)..=max)
     }
@@ -40,7 +40,7 @@ pub struct Swarm<T>(Vec<(T, u32)>);
 impl<T: Clone> Swarm<T> {
     /// Enables all of `always` and some of `optional`, at least one choice in all. Each weight is
     /// multiplied by 1, 2, 4 or 8.
-    pub fn draw(always: &[(T, u32)], optional: &[(T, u32)], rng: &mut impl Rng) -> Self {
+    pub fn draw(always: &[(T, u32)], optional: &[(T, u32)], rng: &mut impl RngExt) -> Self {
         let share = rng.random_range(0.2..0.9);
         let mut enabled = always.to_vec();
         enabled.extend(optional.iter().filter(|_| rng.random_bool(share)).cloned());
@@ -60,7 +60,7 @@ impl<T: Clone> Swarm<T> {
 
     /// # Panics
     /// If no choice has a weight.
-    pub fn pick(&self, rng: &mut impl Rng) -> T {
+    pub fn pick(&self, rng: &mut impl RngExt) -> T {
         let total = self.0.iter().map(|(_, weight)| weight).sum();
         let mut rest = rng.random_range(0..total);
         for (choice, weight) in &self.0 {

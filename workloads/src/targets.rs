@@ -1,6 +1,6 @@
 //! Chooses the nodes that a step of a scenario means.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 use scenarios::Target;

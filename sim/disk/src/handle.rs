@@ -62,6 +62,7 @@ impl World {
         assert!(world_ptr().is_null(), "this thread already has a world");
         thread::make_exit_key();
         shim_file::keep();
+        std::hint::black_box(shim_file::open as *const ());
         shim_name::keep();
         thread::keep();
         fastrand::seed(Rng::stream(seed, "fastrand").next_u64());

@@ -15,10 +15,16 @@ type StatxBuf = libc::statx;
 type StatfsBuf = libc::statfs;
 type StatvfsBuf = libc::statvfs;
 
+/// The same as `open64`. The compiler requires this symbol to be variadic, as it is in C.
+#[unsafe(no_mangle)]
+pub(super) unsafe extern "C" fn open(path: *const c_char, flags: c_int, mut rest: ...) -> c_int {
+    let has_mode = flags & libc::O_CREAT != 0 || flags & libc::O_TMPFILE == libc::O_TMPFILE;
+    // SAFETY: by the contract of open(2), `path` is a C string, and a mode follows these flags.
+    unsafe { open64(path, flags, if has_mode { rest.next_arg() } else { 0 }) }
+}
+
 overrides! {
     fn open64(path: *const c_char, flags: c_int, mode: mode_t) -> c_int;
-        if ours("open", path, writes(flags)) => open_path(path, flags, mode);
-    fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int;
         if ours("open", path, writes(flags)) => open_path(path, flags, mode);
     fn creat(path: *const c_char, mode: mode_t) -> c_int;
         if ours("creat", path, true) =>

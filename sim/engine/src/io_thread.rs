@@ -19,7 +19,7 @@
 use crate::task::spawn;
 use crate::timer::Timer;
 use madsim::time::TimeHandle;
-use rand::Rng;
+use rand::RngExt;
 use rt::Rngs;
 use rt::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
 use rt::net::BoxFuture;

@@ -15,7 +15,7 @@ use base::config::TokenText;
 use base::error::Code;
 use bytes::Bytes;
 use client::{Client, Options};
-use rand::Rng;
+use rand::RngExt;
 use rt::TaskGroup;
 use scenarios::{Failure, failure};
 use std::time::Duration;

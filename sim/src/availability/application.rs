@@ -14,7 +14,7 @@ use crate::run::ending::eventually;
 use crate::stacks::old_cli;
 use crate::traffic::{Order, floating_ip};
 use crate::workers;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use scenarios::{Failure, failure};
 use serde_json::json;

@@ -28,7 +28,7 @@ use application::Path;
 use clients::Client;
 use futures::future::join_all;
 use madsim::time::sleep;
-use rand::Rng;
+use rand::RngExt;
 use rt::TimeScale;
 use scenarios::{Failure, failure};
 use std::cell::{Cell, RefCell};

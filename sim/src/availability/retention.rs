@@ -8,7 +8,7 @@ use crate::recovery::run_until;
 use crate::recovery::storage::MemoryStorage;
 use crate::run::ending::eventually;
 use madsim::time::sleep;
-use rand::Rng;
+use rand::RngExt;
 use scenarios::{Failure, failure};
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use crate::trace::Level;
 use base::error::Code;
 use base::feature_level::{MAX, MIN};
 use manager_api::Status;
-use rand::Rng;
+use rand::RngExt;
 use rt::Rngs;
 use scenarios::{Crash, failure};
 use simdisk::CrashMode;

@@ -2,7 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::trace::Level;
-use rand::Rng;
+use rand::RngExt;
 use rt::TaskGroup;
 use rt::journal::{Event, JournalSink};
 use std::io::{self, Write};

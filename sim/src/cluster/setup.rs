@@ -10,7 +10,7 @@ use base::types::NodeId;
 use cli::daemons::machine::{Join, Machine};
 use futures::future::try_join_all;
 use machine::{Host, Setup};
-use rand::Rng;
+use rand::RngExt;
 use rt::TaskGroup;
 use scenarios::{Failure, failure};
 use std::time::Duration;

@@ -10,7 +10,7 @@ use crate::trace::Recorder;
 use base::types::GroupId;
 use bytes::Bytes;
 use madsim::time;
-use rand::Rng;
+use rand::RngExt;
 use rt::Rngs;
 use rt::objects::{Error, ObjectStore, Objects, Pending};
 use std::collections::{BTreeMap, BTreeSet};

@@ -16,7 +16,7 @@ use crate::env::io_thread::{SimIoThreads, TakeDiskCost};
 use crate::env::net::{NetConfig, NetTrace, Network};
 use crate::env::objects::SimObjects;
 use crate::sites::hooks::Hooks;
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::journal::JournalSink;
 use rt::net::BoxFuture;
 use rt::processes::{Command, ExitInfo, MarkedProcess, ProcessId, ProcessesDriver, Signal};

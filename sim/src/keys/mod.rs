@@ -12,7 +12,7 @@ use crate::run::report::Report;
 use base::types::Consistency;
 use futures::future::{LocalBoxFuture, join_all};
 use manager_api::Handle;
-use rand::Rng;
+use rand::RngExt;
 use rt::{Env, TaskGroup};
 use scenarios::{Failure, failure};
 use std::collections::BTreeMap;

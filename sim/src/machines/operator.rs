@@ -11,7 +11,7 @@ use crate::workers::newest;
 use api_types::tokens::JOIN_MANAGERS_MAX as MANAGERS;
 use base::types::NodeId;
 use madsim::time::{sleep, timeout};
-use rand::Rng;
+use rand::RngExt;
 use scenarios::{Crash, Failure, MachineOperation, failure};
 use scheduler::model::Status;
 use scheduler::replicas::{Redundancy, ReplicaSet};

@@ -31,7 +31,7 @@ use device_process::DeviceProcess;
 use file_system::{FileSystem, PageCache};
 use futures::future::join_all;
 use mounter::{Device, DeviceConfig, DeviceState, Outcome};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use rt::net::BoxFuture;
 use rt::{Env, IoThreads, Net, Spawner};
@@ -94,7 +94,7 @@ impl Mounts {
     }
 
     /// False if none runs.
-    pub(crate) fn kill_device(&self, rng: &mut impl Rng) -> bool {
+    pub(crate) fn kill_device(&self, rng: &mut impl RngExt) -> bool {
         let devices = self.devices();
         if let Some(device) = devices.choose(rng) {
             device.end("the device process was killed");

@@ -3,7 +3,7 @@
 use super::{Faults, nanos};
 use crate::planted::MachineBug;
 use crate::trace::timeline::FaultKind;
-use rand::Rng;
+use rand::RngExt;
 use scenarios::Crash;
 use simdisk::{CrashMode, Damage, Fault, OpKind, Rule, Stall, disk};
 use std::time::Duration;

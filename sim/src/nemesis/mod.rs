@@ -21,7 +21,7 @@ use crate::trace::Level;
 use crate::trace::symptom::Symptoms;
 use crate::trace::timeline::FaultKind;
 use crate::traffic;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use scenarios::{Action, Crash, GrayFailure, Target, Topic};
 use simdisk::{CrashMode, Fault, OpKind, Rule, Stall, disk};

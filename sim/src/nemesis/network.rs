@@ -4,7 +4,7 @@ use super::Faults;
 use crate::trace::Level;
 use crate::trace::timeline::FaultKind;
 use base::sync::lock;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 use scenarios::{CutDirection, CutShape};
 use std::time::Duration;

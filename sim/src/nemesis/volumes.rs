@@ -3,7 +3,7 @@
 use super::Faults;
 use crate::mounts::STORAGE_DIR;
 use madsim::runtime::Handle;
-use rand::Rng;
+use rand::RngExt;
 use scenarios::StorageCrash;
 use simdisk::{Damage, disk};
 use std::time::Duration;

@@ -169,7 +169,9 @@ impl DiskLog {
     fn add_page(&mut self, page: &SyncedPage) -> bool {
         let sectors: Vec<(Sector<'_>, u64)> = page
             .bytes
-            .chunks_exact(SECTOR)
+            .as_chunks::<SECTOR>()
+            .0
+            .iter()
             .filter_map(|bytes| Some((sector(bytes)?, xxh3_64(bytes))))
             .collect();
         let newest = self.segments.entry(page.file).or_default();
@@ -292,7 +294,8 @@ impl DiskLog {
         let mut payloads: BTreeMap<(u64, u32), Vec<u8>> = BTreeMap::new();
         let sectors = pages
             .iter()
-            .flat_map(|page| page.bytes.chunks_exact(SECTOR).filter_map(sector));
+            .flat_map(|page| page.bytes.as_chunks::<SECTOR>().0)
+            .filter_map(|bytes| sector(bytes));
         for sector in sectors.filter(|sector| sector.batch > self.last_batch) {
             payloads.insert((sector.batch, sector.index), sector.payload.to_vec());
         }

@@ -11,7 +11,7 @@ use crate::streams::PartitionProbes;
 use crate::trace::Level;
 use crate::workers::newest;
 use madsim::time;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 use scenarios::{Crash, Failure};
 use simdisk::{CrashMode, Stall};

@@ -18,7 +18,7 @@ use crate::run::report::Report;
 use crate::trace::{Level, Recorder};
 use futures::future::LocalBoxFuture;
 use madsim::time::sleep;
-use rand::Rng;
+use rand::RngExt;
 use rt::net::BoxFuture;
 use scenarios::{Failure, failure};
 use serde_json::Value;

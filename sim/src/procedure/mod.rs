@@ -31,7 +31,7 @@ use crate::run::plan::Plan;
 use crate::run::report::Report;
 use crate::trace::Recorder;
 use manager_api::Handle;
-use rand::Rng;
+use rand::RngExt;
 use scenarios::{Crash, Failure, Procedure, failure};
 use simdisk::CrashMode;
 use std::collections::{BTreeMap, BTreeSet};

@@ -19,7 +19,7 @@ use crate::trace::symptom::Symptoms;
 use crate::trace::timeline::Timeline;
 use crate::trace::{Level, Recorder, micros};
 use futures::future::{join_all, try_join_all};
-use rand::Rng;
+use rand::RngExt;
 use scenarios::Failure;
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -21,7 +21,7 @@ use backup::topics::StoredTopics;
 use client::Client;
 use futures::future::{LocalBoxFuture, join};
 use madsim::time::sleep;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
 use rt::TaskGroup;

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use fleet::{Command, PutCondition};
 use kv::HistoryQuery;
 use madsim::time::sleep;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 use rt::TaskGroup;
 use scenarios::{Failure, failure};

@@ -10,7 +10,7 @@ use crate::planted::MachineBug;
 use crate::run::ending::eventually;
 use crate::run::plan::Plan;
 use madsim::time::sleep;
-use rand::Rng;
+use rand::RngExt;
 use scenarios::{Failure, failure};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};

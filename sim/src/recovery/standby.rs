@@ -13,7 +13,7 @@ use cluster_types::site::{Site, SiteRole};
 use fleet::{Command, PutCondition};
 use futures::future::LocalBoxFuture;
 use madsim::time::{sleep, timeout};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use scenarios::{Crash, Failure, failure};
 use simdisk::CrashMode;

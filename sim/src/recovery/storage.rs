@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use rand::Rng;
+use rand::RngExt;
 use rt::net::BoxFuture;
 use rt::storage::Storage;
 use rt::storage::{Content, Error, Object, StorageDriver};

@@ -14,7 +14,7 @@ use crate::workers::machine::Machine;
 use crate::workers::{self, newest, send_command};
 use futures::future::join_all;
 use madsim::time::sleep;
-use rand::Rng;
+use rand::RngExt;
 use rehearsal::{CALL_TIMEOUT, Damage, Evidence, GrayFault, Layout, RunResult, Stage};
 use scenarios::{Crash, GrayFailure};
 use simdisk::{CrashMode, disk};

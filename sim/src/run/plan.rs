@@ -4,7 +4,7 @@ use crate::machines::destroys_disk;
 use crate::planted::PlantedBug;
 use crate::run::branch::Branch;
 use base::knobs::{Knobs, Profile};
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 use rt::{Rngs, TimeScale};

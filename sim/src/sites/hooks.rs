@@ -5,7 +5,7 @@ use super::bugs::SiteBug;
 use super::{NAMES, Pair};
 use crate::planted::PlantedBug;
 use crate::run::plan::Plan;
-use rand::Rng;
+use rand::RngExt;
 use rt::net::BoxFuture;
 use rt::processes::{Command, ExitInfo, MarkedProcess, ProcessId, ProcessesDriver, Signal};
 use rt::{Clock, Env, Instant, Processes};

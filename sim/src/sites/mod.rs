@@ -31,7 +31,7 @@ use crate::trace::timeline::FaultKind;
 use crate::trace::{Level, Recorder};
 use cluster_types::site::{Site, SiteRole};
 use manager_api::Handle;
-use rand::Rng;
+use rand::RngExt;
 use scenarios::{Failure, Incident, Sites, failure};
 use serde_json::Value;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -110,7 +110,7 @@ async fn produce(pair: Pair, site: usize) {
             .ok();
         pair.pause(50..100).await;
     }
-    for number in 0.. {
+    for number in 0..u64::MAX {
         pair.pause(20..120).await;
         pair.unless_resting(write_order(&pair, site, &client, number))
             .await;

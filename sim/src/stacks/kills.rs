@@ -4,7 +4,7 @@
 use crate::cluster::Cluster;
 use crate::workers::newest;
 use madsim::time::sleep;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 use scenarios::{Action, Crash};
 use service::State;
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Kills at most one worker, and only in short runs that have crashes anyway.
-pub(super) async fn run(cluster: &Cluster, mut rng: impl Rng, done: &AtomicBool) {
+pub(super) async fn run(cluster: &Cluster, mut rng: impl RngExt, done: &AtomicBool) {
     let mut steps = cluster.plan.steps.iter();
     let has_crashes = steps.any(|planned| matches!(planned.step.action, Action::Crash { .. }));
     if !cluster.plan.scenario.short || !has_crashes || rng.random_bool(0.6) {

@@ -33,7 +33,7 @@ use api_types::balancer::{Balancer, BalancerRequest};
 use api_types::operations::SetBalancer;
 use futures::future::{LocalBoxFuture, join_all};
 use operator::Operator;
-use rand::Rng;
+use rand::RngExt;
 use scenarios::{Action, Failure, failure};
 use service::{Desired, State};
 use state::ClusterState;

@@ -3,14 +3,14 @@
 use super::operator::{Operator, service};
 use crate::workers::newest;
 use api_types::operations::{RemoveService, RunService};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use service::one_off::RunOptions;
 use workloads::stacks::{RUN_VARIABLE, is_own};
 
 impl Operator {
     /// Starts a run, and leaves it to the faults and to the next steps. Some outlast a release.
-    pub(super) async fn run_once(&self, name: &str, rng: &mut impl Rng) -> Option<()> {
+    pub(super) async fn run_once(&self, name: &str, rng: &mut impl RngExt) -> Option<()> {
         let end = *["exit-after", "exit-after", "crash-after"].choose(rng)?;
         let duration = *["0ms", "300ms", "2s", "1h"].choose(rng)?;
         let has_own_command = rng.random_bool(0.8);

@@ -23,7 +23,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Client, ClientRequest, Options, ResponseOf};
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use rt::TaskGroup;
 use serde_json::json;
@@ -437,7 +437,7 @@ impl Operator {
     }
 
     /// Returns to a kept release for a moment. The file stays as it is.
-    async fn roll_back_stack(&self, stack: &'static str, rng: &mut impl Rng) -> Option<()> {
+    async fn roll_back_stack(&self, stack: &'static str, rng: &mut impl RngExt) -> Option<()> {
         let history = self
             .call(of_stack::<ShowStack>(stack))
             .await?
@@ -460,7 +460,7 @@ impl Operator {
     }
 
     /// The next `apply` starts what is still stopped.
-    async fn stop_stack(&self, stack: &'static str, rng: &mut impl Rng) -> Option<()> {
+    async fn stop_stack(&self, stack: &'static str, rng: &mut impl RngExt) -> Option<()> {
         self.may_drift.set(true);
         self.edit(stack).disturb_stack(stack);
 
@@ -507,7 +507,7 @@ impl Operator {
     }
 
     /// Drains a worker for a random time, which is often too short.
-    async fn drain(&self, worker: &str, rng: &mut impl Rng) -> Option<()> {
+    async fn drain(&self, worker: &str, rng: &mut impl RngExt) -> Option<()> {
         let recorder = &self.cluster.recorder;
         recorder.begin_fault(worker, FaultKind::Drained);
         self.call(node::<DrainNode>(worker)).await?;
@@ -540,7 +540,7 @@ impl Operator {
     }
 
     /// Writes with the ETag of an earlier version, or of an earlier service with this name.
-    async fn write_stale(&self, name: &str, rng: &mut impl Rng) -> Option<()> {
+    async fn write_stale(&self, name: &str, rng: &mut impl RngExt) -> Option<()> {
         let found = self.call(service::<ShowService>(name)).await?.service;
         let (mut id, mut version) = (found.id, found.version);
         if version > 1 && rng.random() {
@@ -576,7 +576,7 @@ impl Operator {
         self.call(call.body(&found.spec)).await.map(drop)
     }
 
-    fn draw_limits(&self, spec: &mut Spec, rng: &mut impl Rng) {
+    fn draw_limits(&self, spec: &mut Spec, rng: &mut impl RngExt) {
         let choices = [
             json!({ "connections_max": rng.random_range(1..6), "waiting_max": rng.random_range(0..4) }),
             json!({ "rate_max": rng.random_range(2..30), "shed": {} }),
@@ -645,7 +645,7 @@ impl Operator {
 }
 
 /// Starts a rollout in steps: of the traffic if two versions can run at once, or else of the tasks.
-fn draw_canary(spec: &mut Spec, rng: &mut impl Rng) {
+fn draw_canary(spec: &mut Spec, rng: &mut impl RngExt) {
     let has_ramp = !spec.is_always_stop_first() && rng.random();
     spec.restarts += 1;
     spec.traffic.current_percent = None;

@@ -15,7 +15,7 @@ use api_types::{Call, Operation};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 use scenarios::{Failure, failure};
 use scheduler::replicas::Redundancy;
@@ -37,11 +37,11 @@ impl Operator {
         &self.cluster.process_log.volumes
     }
 
-    fn pick_volume(&self, rng: &mut impl Rng) -> Option<(String, Location)> {
+    fn pick_volume(&self, rng: &mut impl RngExt) -> Option<(String, Location)> {
         places(&newest(&self.cluster)).into_iter().choose(rng)
     }
 
-    pub(super) async fn move_volume(&self, worker: &str, rng: &mut impl Rng) -> Option<()> {
+    pub(super) async fn move_volume(&self, worker: &str, rng: &mut impl RngExt) -> Option<()> {
         let (name, _) = self.pick_volume(rng)?;
         self.start_move(&name, worker).await?;
         madsim::time::sleep(Duration::from_millis(rng.random_range(0..900))).await;
@@ -62,7 +62,7 @@ impl Operator {
             .map(drop)
     }
 
-    pub(super) async fn grow_volume(&self, rng: &mut impl Rng) -> Option<()> {
+    pub(super) async fn grow_volume(&self, rng: &mut impl RngExt) -> Option<()> {
         let ((name, place), state) = (self.pick_volume(rng)?, newest(&self.cluster));
         let (found, (stack, _)) = (state.fleet.view.volumes.get(&name)?, name.split_once('-')?);
         // A local volume would get a size limit, which is not simulated.
@@ -107,14 +107,14 @@ impl Operator {
         }
     }
 
-    pub(super) async fn remove_volume(&self, rng: &mut impl Rng) -> Option<()> {
+    pub(super) async fn remove_volume(&self, rng: &mut impl RngExt) -> Option<()> {
         let (name, _) = self.pick_volume(rng)?;
         self.data().model().removable.insert(name.clone());
         self.call(volume::<RemoveVolume>(&name)).await.map(drop)
     }
 
     /// An archive must show its volume at one instant between the first request and the last.
-    pub(super) async fn export(&self, rng: &mut impl Rng) -> Option<()> {
+    pub(super) async fn export(&self, rng: &mut impl RngExt) -> Option<()> {
         let (name, place) = self.pick_volume(rng)?;
         let count = self.data().model().acknowledged(&place.dir);
         let start =
@@ -156,7 +156,7 @@ impl Operator {
     }
 
     /// Replaces the files of a volume by the last export of any volume.
-    pub(super) async fn import(&self, rng: &mut impl Rng) -> Option<()> {
+    pub(super) async fn import(&self, rng: &mut impl RngExt) -> Option<()> {
         if self.archive.borrow().is_none() {
             self.export(rng).await?;
         }
@@ -195,7 +195,7 @@ impl Operator {
 
     /// Backs up all volumes, and restores one, perhaps into another one. A corrupt backup must not
     /// reach the disk.
-    pub(super) async fn back_up(&self, rng: &mut impl Rng) -> Option<()> {
+    pub(super) async fn back_up(&self, rng: &mut impl RngExt) -> Option<()> {
         let (cluster, (name, place)) = (&self.cluster, self.pick_volume(rng)?);
         let storage = MemoryStorage::new(cluster.world.stream("stacks.storage"));
         storage.set_latency(3);
@@ -267,7 +267,7 @@ impl Operator {
         for set in newest(cluster).fleet.view.replica_sets.values() {
             cluster.recorder.volume_lost(set.group);
         }
-        for host in cluster.worker_names().into_iter().choose_multiple(rng, 2) {
+        for host in cluster.worker_names().into_iter().sample(rng, 2) {
             wipe_storage(cluster, &host);
         }
         Err(failure!("two machines have just lost their replicas"))

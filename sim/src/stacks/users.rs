@@ -4,7 +4,7 @@ use super::operator::Operator;
 use crate::traffic::caller::HOST;
 use crate::traffic::{Order, Pool, Shape, floating_ip};
 use futures::future::{join, join_all};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rt::Net;
 use scenarios::{Failure, failure};
@@ -164,7 +164,7 @@ impl Users {
     }
 
     /// A request to some service. `web` passes most of them on, mostly to a database.
-    fn draw_visit(&self, rng: &mut impl Rng) -> Option<Order> {
+    fn draw_visit(&self, rng: &mut impl RngExt) -> Option<Order> {
         let model = self.operator.model();
         let mut pick = |usual: Role| -> Option<&Definition> {
             let is_any = rng.random_bool(0.5);
@@ -186,7 +186,7 @@ impl Users {
         Some(order)
     }
 
-    fn draw_order(&self, to: Destination, may_fail: bool, rng: &mut impl Rng) -> Order {
+    fn draw_order(&self, to: Destination, may_fail: bool, rng: &mut impl RngExt) -> Order {
         let shape = match (self.shapes.pick(rng), to.ingress) {
             (Shape::HalfClose, Ingress::Port | Ingress::Name) => Shape::HalfClose,
             (Shape::Upgrade, Ingress::Route) => Shape::Upgrade,

@@ -11,7 +11,7 @@ use crate::trace::Level;
 use crate::trace::timeline::FaultKind;
 use base::types::GroupId;
 use madsim::time;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 use scenarios::{Crash, Replica, Topic};
 use simdisk::{CrashMode, Damage, disk};
@@ -48,7 +48,7 @@ impl DiskReplica {
 
 impl StreamObserver {
     /// Flips a bit of a segment, or makes one of its sectors unreadable, while the manager runs.
-    pub async fn rot_segment(&self, topic: Topic, replica: Replica, mut rng: impl Rng) {
+    pub async fn rot_segment(&self, topic: Topic, replica: Replica, mut rng: impl RngExt) {
         let Some(copy) = self.find_copy(topic, replica, &mut rng).await else {
             return;
         };
@@ -90,7 +90,7 @@ impl StreamObserver {
     }
 
     /// Deletes the oldest segments of a replica, up to all of them, while the manager runs.
-    pub async fn delete_segments(&self, replica: Replica, mut rng: impl Rng) {
+    pub async fn delete_segments(&self, replica: Replica, mut rng: impl RngExt) {
         let Some(copy) = self.find_copy(Topic::Replicated, replica, &mut rng).await else {
             return;
         };
@@ -111,7 +111,7 @@ impl StreamObserver {
     }
 
     /// Stops a manager, deletes the directory of a replica, and starts the manager.
-    pub async fn delete_partition(&self, replica: Replica, mut rng: impl Rng) {
+    pub async fn delete_partition(&self, replica: Replica, mut rng: impl RngExt) {
         let Some(copy) = self.find_copy(Topic::Replicated, replica, &mut rng).await else {
             return;
         };
@@ -129,7 +129,7 @@ impl StreamObserver {
 
     /// Runs a manager for `span` without the directory of a partition's only replica. Puts it back,
     /// unless the manager has made a new one. The checks at the end judge that one.
-    pub async fn hide_only_replica(&self, span: Duration, mut rng: impl Rng) {
+    pub async fn hide_only_replica(&self, span: Duration, mut rng: impl RngExt) {
         let Some(copy) = self
             .find_copy(Topic::Single, Replica::Leader, &mut rng)
             .await
@@ -204,7 +204,7 @@ impl StreamObserver {
         &self,
         topic: Topic,
         replica: Replica,
-        rng: &mut impl Rng,
+        rng: &mut impl RngExt,
     ) -> Option<DiskReplica> {
         let end = self.recorder.now() + FILES_WAIT_MAX;
         while self.recorder.now() < end {

@@ -3,7 +3,7 @@
 use super::observer::{StreamObserver, spawn_on_new_host};
 use super::{SESSION_MS, StreamClients};
 use madsim::time;
-use rand::Rng;
+use rand::RngExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -82,7 +82,7 @@ impl StreamClients {
 impl StreamObserver {
     /// For `span`, new members join the group all the time. Each leaves soon, or dies without a
     /// word.
-    pub async fn churn_members(&self, span: Duration, mut rng: impl Rng) {
+    pub async fn churn_members(&self, span: Duration, mut rng: impl RngExt) {
         let end = self.recorder.now() + span;
         let mut guests = Vec::new();
         while self.recorder.now() < end {

@@ -25,7 +25,7 @@ pub(crate) use replicas::has_lost_quorum;
 use crate::cluster::Cluster;
 use crate::cluster::operator::NoJournal;
 use crate::env::task::JoinHandle;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use replicas::batches_on_disk;
 use scenarios::Topic;
@@ -91,7 +91,7 @@ struct Mix {
 }
 
 impl Mix {
-    fn draw(scale: Option<Scale>, rng: &mut impl Rng) -> Mix {
+    fn draw(scale: Option<Scale>, rng: &mut impl RngExt) -> Mix {
         let mut mix = Mix {
             topics: vec![
                 REPLICATED,
@@ -114,7 +114,7 @@ impl Mix {
         let mut others = mix.topics.split_off(1);
         others.extend([AGING, RESIZED, TRIMMED]);
         let count = scale.count([2, 3, 4], rng) as usize;
-        mix.topics.extend(others.choose_multiple(rng, count));
+        mix.topics.extend(others.sample(rng, count));
         mix.has_lone_member = rng.random_bool(0.4);
         let mut count =
             |share, maxima| u32::from(rng.random_bool(share)) * scale.count(maxima, rng);

@@ -5,7 +5,7 @@
 use super::StreamClients;
 use crate::cluster::Cluster;
 use crate::run::report::Report;
-use rand::Rng;
+use rand::RngExt;
 use scenarios::{Topic, failure};
 use std::collections::BTreeSet;
 use std::ops::Range;

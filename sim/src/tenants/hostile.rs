@@ -14,7 +14,7 @@ use crate::run::report::Report;
 use crate::workers::newest;
 use futures::future::LocalBoxFuture;
 use madsim::time::sleep;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use scenarios::{Failure, failure};
 use serde_json::{Value, json};
@@ -134,7 +134,7 @@ impl Workload for Hostile {
 }
 
 impl Attack {
-    async fn send(&self, rng: &mut impl Rng) -> Result<(), Failure> {
+    async fn send(&self, rng: &mut impl RngExt) -> Result<(), Failure> {
         let recorder = &self.owner.cluster.recorder;
         let stack = self.owner.stack;
         let (line, input) = if rng.random_bool(0.5) {
@@ -268,7 +268,7 @@ fn forbidden_claim(spec: &Spec) -> Option<&'static str> {
 }
 
 /// A file with one service, and with up to two attacks.
-fn compose_file(stack: &str, rng: &mut impl Rng) -> String {
+fn compose_file(stack: &str, rng: &mut impl RngExt) -> String {
     let mut name = "web";
     let mut service = json!({ "image": "sim", "entrypoint": ["sim"], "command": ["ok"] });
     let mut file = json!({});

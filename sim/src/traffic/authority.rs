@@ -13,7 +13,7 @@ use identity::ca::CLOCK_SKEW_MARGIN;
 use identity::{Identity, PrivateKey, SigningRequest, Subject};
 use manager::acme::{CertificateAuthority, Failure, Pending};
 use proxy::Table;
-use rand::Rng;
+use rand::RngExt;
 use rt::Net;
 use scenarios::failure;
 use service::Spec;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::{join, join_all};
 use futures::stream::FuturesUnordered;
-use rand::Rng;
+use rand::RngExt;
 use rt::{Clock, Stream};
 use scenarios::{RequestFault, Trigger, failure};
 use std::io::{self, ErrorKind};

@@ -19,7 +19,7 @@ use identity::{
 use madsim::time::{sleep, timeout};
 use proxy::tunnel::{self, Access, Auth, Incoming};
 use proxy::{Backend, Limits, Named, Proxy, Service, Table};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use rt::{Net, Stream, TaskGroup};
 use scenarios::failure;
@@ -120,7 +120,7 @@ struct Connection {
 struct Arrivals(Arc<Mutex<Vec<(DuplexStream, bool)>>>);
 
 impl Run<'_> {
-    async fn check(&mut self, rng: &mut impl Rng) -> io::Result<()> {
+    async fn check(&mut self, rng: &mut impl RngExt) -> io::Result<()> {
         for number in [CALLER, SERVER, SPARE] {
             let worker = self.boot(number, rng).await?;
             self.workers.push(worker);
@@ -143,7 +143,7 @@ impl Run<'_> {
     }
 
     /// Whatever earlier connections have left in their tunnels, the next one is prompt and intact.
-    async fn check_isolation(&self, rng: &mut impl Rng) -> io::Result<()> {
+    async fn check_isolation(&self, rng: &mut impl RngExt) -> io::Result<()> {
         let mut stalled = Vec::new();
         for _ in 0..CONNECTIONS {
             let mut next = self.connect().await?;
@@ -175,7 +175,7 @@ impl Run<'_> {
         &mut self,
         fault: Fault,
         busy: Connection,
-        rng: &mut impl Rng,
+        rng: &mut impl RngExt,
     ) -> io::Result<()> {
         self.recorder
             .log("storm", Level::Story, format!("tunnels: {fault:?}"));
@@ -281,7 +281,7 @@ impl Run<'_> {
         self.workers[SERVER].tasks.stop().await;
     }
 
-    async fn boot(&self, number: usize, rng: &mut impl Rng) -> io::Result<Worker> {
+    async fn boot(&self, number: usize, rng: &mut impl RngExt) -> io::Result<Worker> {
         let host = HOSTS[number];
         let mut env = self.world.env(host, NoJournal);
         env.net = Net::new(self.network.driver(host));
@@ -320,7 +320,7 @@ impl Run<'_> {
     }
 
     /// Installs new credentials. Tunnels accept those that are out of date.
-    fn certify(&self, proxy: &Proxy, number: usize, rng: &mut impl Rng) -> io::Result<()> {
+    fn certify(&self, proxy: &Proxy, number: usize, rng: &mut impl RngExt) -> io::Result<()> {
         const ISSUED_MS: u64 = 1_600_000_000_000;
         let (key, cluster) = (PrivateKey::generate(rng), ClusterId(1));
         let request =
@@ -394,7 +394,7 @@ impl Arrivals {
 
 impl Connection {
     /// Either end sends and half-closes, and then the other one.
-    async fn complete(mut self, rng: &mut impl Rng) -> io::Result<()> {
+    async fn complete(mut self, rng: &mut impl RngExt) -> io::Result<()> {
         let (mut from, mut to) = (&mut self.client, &mut self.container);
         if rng.random() {
             std::mem::swap(&mut from, &mut to);

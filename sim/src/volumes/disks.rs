@@ -5,7 +5,7 @@ use super::{Run, TICK, host_name, one_of};
 use base::sync::lock;
 use cluster_types::storage::{REPLICAS, ReplicaState};
 use madsim::time::sleep;
-use rand::Rng;
+use rand::RngExt;
 use scenarios::Failure;
 use simdisk::CrashMode;
 use std::io;

@@ -5,7 +5,7 @@ use super::writer::Writer;
 use super::{Run, group_id, host_name, one_of};
 use crate::trace::Level;
 use base::sync::lock;
-use rand::Rng;
+use rand::RngExt;
 use scenarios::VolumeFault;
 use simdisk::{CrashMode, Fault, OpKind, Rule, Stall};
 use std::sync::Arc;

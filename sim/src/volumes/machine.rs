@@ -10,7 +10,7 @@ use crate::trace::Level;
 use base::sync::lock;
 use madsim::runtime::Handle;
 use madsim::time::sleep;
-use rand::Rng;
+use rand::RngExt;
 use rt::{IoThreads, Net, Spawner};
 use simdisk::{CrashMode, NameMode};
 use std::io;

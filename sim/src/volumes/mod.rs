@@ -25,7 +25,7 @@ use futures::future::{Either, select};
 use machine::Machine;
 use madsim::time::sleep;
 use placement::Placement;
-use rand::Rng;
+use rand::RngExt;
 use scenarios::{Failure, VolumesAlone, failure};
 use simdisk::{CrashMode, Stall};
 use std::pin::pin;

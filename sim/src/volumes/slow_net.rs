@@ -5,7 +5,7 @@ use super::Shared;
 use crate::env::task::spawn;
 use base::sync::lock;
 use madsim::time::sleep;
-use rand::Rng;
+use rand::RngExt;
 use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Net, Stream};
 use std::io;

@@ -13,7 +13,7 @@ use base::sync::lock;
 use bytes::Bytes;
 use device::{Config, Device, Error, Lease, Limits};
 use madsim::time::sleep;
-use rand::Rng;
+use rand::RngExt;
 use rt::{Env, Net};
 use scenarios::{Failure, failure};
 use std::collections::BTreeSet;

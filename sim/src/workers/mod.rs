@@ -31,7 +31,7 @@ use crate::run::plan::Plan;
 use crate::trace::Level;
 use base::records::JsonCommand;
 use fleet::Command;
-use rand::Rng;
+use rand::RngExt;
 use scenarios::{Crash, Failure, Span, Target, failure};
 use scheduler::model::Status;
 use service::Spec;

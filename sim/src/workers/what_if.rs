@@ -15,7 +15,7 @@ use api_types::what_if::{RisksAnswer, ServiceOutage, WhatIfAnswer};
 use base::types::NodeId;
 use futures::future::join_all;
 use madsim::time::sleep;
-use rand::Rng;
+use rand::RngExt;
 use scenarios::{Crash, Failure, failure};
 use scheduler::LeaderContext;
 use scheduler::model::{Status, Task};

@@ -13,7 +13,7 @@ use api_types::operations::{Id, ROUTES};
 use api_types::params::ParamLocation;
 use identity::request::{SigningRequest, to_pem};
 use identity::{Credentials, PrivateKey};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use schemars::SchemaGenerator;
 use serde_json::{Value, json};
@@ -75,7 +75,7 @@ impl Generator {
         let (streams, requests): (Vec<_>, Vec<_>) =
             weighted.partition(|(id, _)| id.route().class == Class::Stream);
         let count = scale.count([5, 8, 8], &mut *rng) as usize;
-        let names = Vec::from_iter(NAMES.choose_multiple(&mut *rng, count).map(|name| name.0));
+        let names = Vec::from_iter(NAMES.sample(&mut *rng, count).map(|name| name.0));
         let mut setup = [Id::PutService, Id::CreateVolume, Id::CreateSecret].repeat(count - 1);
         setup.extend(
             ["/topics", "/groups", "/backup"]

@@ -2,7 +2,7 @@
 
 use super::history::{items, plain};
 use super::values::{KEY_PREFIXES, NAMES, PATHS, STACKS};
-use rand::Rng;
+use rand::RngExt;
 use serde_json::Value;
 
 const ROLES: [&str; 3] = ["read", "operate", "admin"];
@@ -47,7 +47,7 @@ impl Grants {
         Grants(items(&key["grants"]).iter().map(plain).collect())
     }
 
-    pub(super) fn draw(rng: &mut impl Rng) -> Self {
+    pub(super) fn draw(rng: &mut impl RngExt) -> Self {
         let mut pick = |choices: &[&'static str]| choices[rng.random_range(0..choices.len())];
         let roles = ["read", "operate", "operate", "admin"];
         let mut grants = Vec::new();

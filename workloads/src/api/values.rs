@@ -7,7 +7,7 @@ use crate::salt::Salted;
 use api_types::Route;
 use api_types::operations::Id;
 use identity::permissions::Kind;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use schemars::SchemaGenerator;
 use serde_json::{Value, json};

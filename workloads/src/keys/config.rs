@@ -1,7 +1,7 @@
 //! What the key-value clients do: the part that a scenario fixes, and the part that a seed draws.
 
 use crate::swarm::{Scale, Swarm};
-use rand::Rng;
+use rand::RngExt;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -180,7 +180,7 @@ impl Profile {
 
     /// A random subset of everything. Without a `scale`, it is a single client that does not
     /// disturb what the scenario measures.
-    pub fn swarm(config: &ClientConfig, scale: Option<Scale>, rng: &mut impl Rng) -> Profile {
+    pub fn swarm(config: &ClientConfig, scale: Option<Scale>, rng: &mut impl RngExt) -> Profile {
         let optional = [
             (Kind::Get, 4),
             (Kind::Delete, 4),
@@ -222,7 +222,7 @@ impl Profile {
     }
 
     /// Busy clients for a short visit to a copy of the cluster.
-    pub fn brief(config: &ClientConfig, rng: &mut impl Rng) -> Profile {
+    pub fn brief(config: &ClientConfig, rng: &mut impl RngExt) -> Profile {
         use Kind::{Burst, Compact, Lease, OtherLease, Pages, Range, Session};
         let mut profile = Profile::swarm(config, None, rng);
         let always = [(Burst, 2), (OtherLease, 3), (Lease, 1), (Range, 2)];

@@ -8,7 +8,7 @@ use crate::salt::Salted;
 use base::types::Revision;
 use bytes::Bytes;
 use etcd::messages::{self as pb, KeyValue, TargetUnion};
-use rand::Rng;
+use rand::RngExt;
 use rand::distr::uniform::{SampleRange, SampleUniform};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use super::{HTTP2_TARGET, PASSWORD, SECRET_MARK, STACKS, Stacks};
 use crate::samples::UNSTABLE;
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -130,11 +130,11 @@ pub struct Definition {
     options: Value,
 }
 
-fn one_of<T: Clone>(choices: &[T], rng: &mut impl Rng) -> T {
+fn one_of<T: Clone>(choices: &[T], rng: &mut impl RngExt) -> T {
     choices[rng.random_range(0..choices.len())].clone()
 }
 
-fn time(ms: RangeInclusive<u32>, rng: &mut impl Rng) -> String {
+fn time(ms: RangeInclusive<u32>, rng: &mut impl RngExt) -> String {
     format!("{}ms", rng.random_range(ms))
 }
 
@@ -144,7 +144,7 @@ impl Definition {
         stack: &'static str,
         role: Role,
         is_broken: bool,
-        rng: &mut impl Rng,
+        rng: &mut impl RngExt,
     ) -> Self {
         let allows = |feature| {
             let needs_release = matches!(feature, Feature::Configs | Feature::Dependencies);
@@ -223,7 +223,7 @@ impl Definition {
         service
     }
 
-    fn draw_command(&mut self, features: &[Feature], rng: &mut impl Rng) {
+    fn draw_command(&mut self, features: &[Feature], rng: &mut impl RngExt) {
         let mut line = "sim".to_owned();
         if self.role.is_job() && self.is_broken {
             self.command = ["sim", "crash-after", "100ms"].map(str::to_owned).into();
@@ -263,7 +263,7 @@ impl Definition {
         self.command = line.split(' ').map(str::to_owned).collect();
     }
 
-    fn draw_policies(&mut self, must_drain: bool, rng: &mut impl Rng) {
+    fn draw_policies(&mut self, must_drain: bool, rng: &mut impl RngExt) {
         let restart = match self.role {
             Role::Migrate if self.is_broken => one_of(&["none", "on-failure"], rng),
             Role::Migrate | Role::Cron => "on-failure",
@@ -338,7 +338,7 @@ impl Definition {
         self.options["deploy"]["placement"]["constraints"].is_array()
     }
 
-    fn draw_placement(&mut self, stacks: &Stacks, rng: &mut impl Rng) {
+    fn draw_placement(&mut self, stacks: &Stacks, rng: &mut impl RngExt) {
         let deploy = &mut self.options["deploy"];
         deploy["resources"] = json!({ "reservations": { "cpus": "0.05", "memory": "64M" } });
         deploy["placement"] = match rng.random_range(0..4) {
@@ -355,7 +355,7 @@ impl Definition {
         };
     }
 
-    fn draw_dependency(&mut self, stacks: &Stacks, rng: &mut impl Rng) {
+    fn draw_dependency(&mut self, stacks: &Stacks, rng: &mut impl RngExt) {
         let (needed, condition) = match stacks.wanted.get(&Role::Migrate.name_in(self.stack)) {
             Some(job) => (job, "service_completed_successfully"),
             None => (

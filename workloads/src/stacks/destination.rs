@@ -1,7 +1,7 @@
 //! The names, ports and routes of services, and where each one must lead (docs/use/networking.md).
 
 use super::{Definition, Role, Stacks};
-use rand::Rng;
+use rand::RngExt;
 
 /// The port on which tasks speak HTTP/2.
 pub const HTTP2_TARGET: u16 = 82;
@@ -70,7 +70,7 @@ impl Definition {
     }
 
     /// One of the names under which a container of `stack` may know it.
-    pub fn name_for(&self, stack: &str, rng: &mut impl Rng) -> Destination {
+    pub fn name_for(&self, stack: &str, rng: &mut impl RngExt) -> Destination {
         let (short, full) = (self.role.name(), self.name());
         let mut names = vec![
             (full.clone(), None),

@@ -15,7 +15,7 @@ pub use destination::{Destination, HTTP2_TARGET, Ingress};
 
 use crate::swarm::{Scale, Swarm};
 use definition::{FEATURES, Feature};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,7 +67,7 @@ pub struct Stacks {
 }
 
 impl Stacks {
-    pub fn draw(scale: Scale, workers: Vec<String>, is_plain: bool, rng: &mut impl Rng) -> Self {
+    pub fn draw(scale: Scale, workers: Vec<String>, is_plain: bool, rng: &mut impl RngExt) -> Self {
         let mut stacks = Stacks {
             features: Swarm::draw(&[], &FEATURES.map(|feature| (feature, 1)), rng),
             replicas_max: [2, 4, 10][scale as usize],
@@ -101,13 +101,19 @@ impl Stacks {
         self.features.has(&Feature::Password)
     }
 
-    pub fn pick(&self, rng: &mut impl Rng) -> Definition {
+    pub fn pick(&self, rng: &mut impl RngExt) -> Definition {
         let service = self.wanted.values().choose(rng);
         service.expect("some services are required").clone()
     }
 
     /// Adds a service to its file, or gives it a new revision.
-    pub fn define(&mut self, stack: &'static str, role: Role, is_broken: bool, rng: &mut impl Rng) {
+    pub fn define(
+        &mut self,
+        stack: &'static str,
+        role: Role,
+        is_broken: bool,
+        rng: &mut impl RngExt,
+    ) {
         self.edits += 1;
         let service = Definition::draw(self, stack, role, is_broken, rng);
         self.revisions.push(service.clone());
@@ -116,7 +122,7 @@ impl Stacks {
     }
 
     /// Adds an optional service to its file, or removes it.
-    pub fn toggle(&mut self, stack: &'static str, role: Role, rng: &mut impl Rng) {
+    pub fn toggle(&mut self, stack: &'static str, role: Role, rng: &mut impl RngExt) {
         self.disturb(stack, role);
         let is_needed = role.is_required() || role == Role::Migrate;
         if is_needed || self.wanted.remove(&role.name_in(stack)).is_none() {
@@ -134,7 +140,7 @@ impl Stacks {
     }
 
     /// Draws another number of replicas for the file, if the service can have one.
-    pub fn scale(&mut self, name: &str, rng: &mut impl Rng) -> Option<u32> {
+    pub fn scale(&mut self, name: &str, rng: &mut impl RngExt) -> Option<u32> {
         let service = self.wanted.get_mut(name)?;
         let replicas = rng.random_range(service.replica_range.clone()?);
         if replicas < std::mem::replace(&mut service.replicas, replicas) {
@@ -151,7 +157,7 @@ impl Stacks {
     }
 
     /// Makes the local volumes of `stack` replicated, or the reverse.
-    pub fn convert(&mut self, stack: &'static str, rng: &mut impl Rng) {
+    pub fn convert(&mut self, stack: &'static str, rng: &mut impl RngExt) {
         let choice = if self.is_replicated(stack) {
             Replication::Key(false)
         } else if rng.random_bool(0.7) && !self.is_plain {

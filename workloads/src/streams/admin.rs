@@ -4,7 +4,7 @@ use super::client::{Client, error};
 use super::history::*;
 use super::requests::{self, *};
 use crate::salt::Salted;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 use std::time::Duration;
 use stream::ErrorCode;

@@ -3,7 +3,7 @@
 use super::history::{AGING, RecordId, TopicPartition};
 use super::requests::FetchedPartition;
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -34,7 +34,7 @@ pub(super) fn record(
 }
 
 /// Draws the optional fields: null, empty and binary ones, and times that are out of order.
-pub(super) fn vary(record: &mut Record, place: &TopicPartition, rng: &mut impl Rng) {
+pub(super) fn vary(record: &mut Record, place: &TopicPartition, rng: &mut impl RngExt) {
     const PARTS: [Option<&[u8]>; 4] = [None, Some(b""), Some(b"text"), Some(b"\xff\0")];
     if !place.is_compacted() {
         record.key = PARTS[rng.random_range(0..4)].map(Bytes::from);

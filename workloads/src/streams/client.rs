@@ -9,7 +9,7 @@ use crate::reporter::{Protocol, SharedReporter};
 use bytes::Bytes;
 use kafka::apis::*;
 use kafka::wire::{Reader, Wire, Writer};
-use rand::Rng;
+use rand::RngExt;
 use rt::{Clock, Env, Net, Stream};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -113,7 +113,7 @@ impl Client {
     }
 
     /// Draws the version of each request.
-    pub fn vary(&mut self, rng: &mut impl Rng) {
+    pub fn vary(&mut self, rng: &mut impl RngExt) {
         self.is_varied = true;
         for api in APIS {
             let version = rng.random_range(api.oldest..=api.max + 1);

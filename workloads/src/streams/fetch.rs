@@ -326,7 +326,7 @@ impl Fetched {
         observe: impl Fn(&TopicPartition, Fact),
     ) {
         let (place, response, end) = (&self.place, &self.response, self.response.high_watermark);
-        let epoch = Some(wanted.current_leader_epoch).filter(|_| version >= 9);
+        let epoch = (version >= 9).then_some(wanted.current_leader_epoch);
         observe(place, Fact::End(end, epoch.unwrap_or(-1)));
         observe(place, Fact::Stable(response.last_stable_offset, Some(end)));
         if version >= 5 {

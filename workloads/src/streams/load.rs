@@ -4,7 +4,7 @@ use super::fetch::{Fetcher, Position};
 use super::history::{StreamRecorder, TopicPartition};
 use super::producer::Producer;
 use crate::salt::Salted;
-use rand::Rng;
+use rand::RngExt;
 use rt::Clock;
 use std::time::Duration;
 

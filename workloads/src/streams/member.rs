@@ -12,7 +12,7 @@ use crate::salt::Salted;
 use bytes::Bytes;
 use kafka::apis::{OFFSET_COMMIT, OFFSET_FETCH};
 use kafka::wire::{Wire, Writer};
-use rand::Rng;
+use rand::RngExt;
 use scenarios::Checker;
 use std::collections::BTreeMap;
 use std::time::Duration;

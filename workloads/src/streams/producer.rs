@@ -6,7 +6,7 @@ use super::history::{Fact, Loss, REPLACED, RecordId, Sent, StreamRecorder, Topic
 use super::requests::{self, *};
 use crate::salt::Salted;
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IteratorRandom, SliceRandom};
 use scenarios::Checker;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -10,7 +10,7 @@ use super::history::{REPLICATED, TopicPartition};
 use super::producer::Producer;
 use super::requests::*;
 use kafka::wire::Wire;
-use rand::Rng;
+use rand::RngExt;
 use scenarios::Checker;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use super::requests::{self, *};
 use crate::salt::Salted;
 use kafka::apis::{END_TXN, INIT_PRODUCER_ID, OFFSET_FETCH, TXN_OFFSET_COMMIT};
 use kafka::wire::Wire;
-use rand::Rng;
+use rand::RngExt;
 use scenarios::Checker;
 use std::time::Duration;
 use stream::ErrorCode::*;

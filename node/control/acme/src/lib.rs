@@ -27,8 +27,7 @@ const POLLS: RetryPolicy = RetryPolicy::new()
 
 /// The CA of the settings. It is not contacted until a route needs it.
 pub fn open(settings: &base::config::Acme) -> Result<Arc<dyn CertificateAuthority>, String> {
-    // An error means that another part of this program has chosen a provider; any is fine.
-    drop(rustls::crypto::ring::default_provider().install_default());
+    tls::install_crypto_provider();
     let directory = settings.directory.as_deref().unwrap_or(LETS_ENCRYPT);
     if !directory
         .parse::<http::Uri>()

@@ -24,7 +24,7 @@ use host::log_writer::{LogWriter, Persisted, WriteResult};
 use host::snapshots::files::SnapshotFiles;
 use host::{Ended, Host, TaskResult};
 use manager_api::Request;
-use rand_core::RngCore;
+use rand_core::Rng;
 use replica::state_machine::Applied;
 use replica::{DiskReport, Input, Replica};
 use rt::clock::{Deadline, Sleep};

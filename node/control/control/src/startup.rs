@@ -34,7 +34,7 @@ use host::recovered_log::{
 use manager_api::Request;
 use prost::Message;
 use raft::eraftpb::ConfState;
-use rand_core::RngCore;
+use rand_core::Rng;
 use replica::raft::Log;
 use rt::{Event, IoThread};
 use state::Genesis;

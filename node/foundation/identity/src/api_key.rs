@@ -12,7 +12,7 @@ use crate::permissions::{Grants, MissingPermission};
 use crate::scram::{ITERATIONS, ScramHash, ScramVerifier};
 use base::types::NodeId;
 use base16ct::lower::{decode_vec, encode_string};
-use rand_core::RngCore;
+use rand_core::Rng;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::time::Duration;
@@ -93,7 +93,7 @@ impl ApiKey {
         maker: &Grants,
         expires_ms: Option<u64>,
         now_ms: u64,
-        rng: &mut impl RngCore,
+        rng: &mut impl Rng,
     ) -> Result<(ApiKeyText, ApiKey), MissingPermission> {
         maker.check_includes(&grants)?;
         let id = random_hex::<ID_BYTES>(rng);
@@ -123,7 +123,7 @@ impl ApiKey {
         caller: &Grants,
         overlap: Duration,
         now_ms: u64,
-        rng: &mut impl RngCore,
+        rng: &mut impl Rng,
     ) -> Result<(ApiKeyText, ApiKey), MissingPermission> {
         caller.check_includes(&self.grants)?;
         let (text, secret) = new_secret(&self.id, &self.salt, self.iterations, rng);
@@ -273,10 +273,10 @@ fn new_secret(
     id: &str,
     salt: &str,
     iterations: u32,
-    rng: &mut impl RngCore,
+    rng: &mut impl Rng,
 ) -> (ApiKeyText, StoredSecret) {
     let secret = random_hex::<SECRET_BYTES>(rng);
-    let text = Zeroizing::new(format!("{PREFIX}{id}-{}", &*secret));
+    let text = Zeroizing::new(format!("{PREFIX}{id}-{}", *secret));
     let salt = decode_vec(salt).unwrap_or_default();
     let stored = StoredSecret {
         hash: hash(&text),
@@ -289,7 +289,7 @@ fn hash(text: &str) -> String {
     encode_string(&Sha256::digest(text))
 }
 
-fn random_hex<const BYTES: usize>(rng: &mut impl RngCore) -> Zeroizing<String> {
+fn random_hex<const BYTES: usize>(rng: &mut impl Rng) -> Zeroizing<String> {
     let mut bytes = Zeroizing::new([0; BYTES]);
     rng.fill_bytes(&mut *bytes);
     Zeroizing::new(encode_string(&*bytes))

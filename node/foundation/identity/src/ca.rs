@@ -11,7 +11,7 @@ use crate::request::SigningRequest;
 use crate::trust::{HISTORY_MAX, TrustBundle};
 use base::types::ClusterId;
 use p256::ecdsa::DerSignature;
-use rand_core::RngCore;
+use rand_core::Rng;
 use secrets::Sealed;
 use secrets::seal::{DataKey, SealContext};
 use serde::{Deserialize, Serialize};
@@ -118,7 +118,7 @@ impl CertificateAuthority {
         identity: &Identity,
         user_lifetime: Duration,
         now_ms: u64,
-        rng: &mut impl RngCore,
+        rng: &mut impl Rng,
     ) -> Certificate {
         let lifetime = if identity.subject.is_node() {
             NODE_LIFETIME
@@ -167,7 +167,7 @@ impl CertificateAuthority {
     }
 
     /// The record of a new cluster's CA.
-    pub fn seal(&self, data_key: &DataKey, rng: &mut impl RngCore) -> CaRecord {
+    pub fn seal(&self, data_key: &DataKey, rng: &mut impl Rng) -> CaRecord {
         let name = self.root.fingerprint().to_string();
         let context = SealContext::Ca { fingerprint: &name };
         CaRecord {
@@ -199,7 +199,7 @@ impl CaRecord {
         next: PrivateKey,
         old_key: &DataKey,
         data_key: &DataKey,
-        rng: &mut impl RngCore,
+        rng: &mut impl Rng,
     ) -> Result<Self, RotationRefused> {
         if self.previous.is_some() {
             return Err(RotationRefused::Unfinished);

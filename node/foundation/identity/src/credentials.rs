@@ -9,7 +9,7 @@ use crate::name::Identity;
 use crate::trust::{HISTORY_PREFIX, TrustBundle};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rand_core::RngCore;
+use rand_core::Rng;
 use rustls::pki_types::pem::{PemObject, SectionKind};
 use std::time::Duration;
 use x509_cert::der::pem::{LineEnding, encode_string};
@@ -88,7 +88,7 @@ impl Credentials {
     /// When to ask for the next certificate, milliseconds since the Unix epoch: after half of its
     /// lifetime, at the latest after four fifths. At once if it is out of date; soon if another
     /// CA issued it. Draws a random number, so call it once for each change.
-    pub fn renewal_ms(&self, now_ms: u64, rng: &mut impl RngCore) -> u64 {
+    pub fn renewal_ms(&self, now_ms: u64, rng: &mut impl Rng) -> u64 {
         let (from, until) = (
             self.certificate.valid_from_ms(),
             self.certificate.valid_until_ms(),

@@ -8,7 +8,7 @@ use base16ct::lower::{decode_vec, encode_string};
 use p256::ecdsa::signature::Signer;
 use p256::ecdsa::{DerSignature, SigningKey};
 use p256::pkcs8::{DecodePrivateKey, EncodePrivateKey, EncodePublicKey};
-use rand_core::RngCore;
+use rand_core::Rng;
 use sha2::{Digest, Sha256};
 use std::fmt;
 use std::str::FromStr;
@@ -25,7 +25,7 @@ pub struct PrivateKey(Box<SigningKey>);
 pub struct Fingerprint([u8; 32]);
 
 impl PrivateKey {
-    pub fn generate(rng: &mut impl RngCore) -> Self {
+    pub fn generate(rng: &mut impl Rng) -> Self {
         let mut bytes = Zeroizing::new([0; KEY_BYTES]);
         loop {
             rng.fill_bytes(&mut *bytes);

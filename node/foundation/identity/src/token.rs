@@ -14,7 +14,7 @@
 
 use crate::key::Fingerprint;
 use base16ct::lower::{decode_vec, encode_string};
-use rand_core::RngCore;
+use rand_core::Rng;
 use std::fmt;
 use std::str::FromStr;
 use zeroize::Zeroizing;
@@ -40,7 +40,7 @@ pub struct JoinToken {
 pub struct InvalidToken;
 
 impl JoinToken {
-    pub fn generate(authority: Fingerprint, rng: &mut impl RngCore) -> Self {
+    pub fn generate(authority: Fingerprint, rng: &mut impl Rng) -> Self {
         let mut secret = Zeroizing::new([0; SECRET_BYTES]);
         rng.fill_bytes(&mut *secret);
         JoinToken {
@@ -163,7 +163,7 @@ mod tests {
             assert_eq!(text[..end].parse::<JoinToken>(), Err(InvalidToken), "{end}");
         }
         assert_eq!(
-            format!("{}0", &*text).parse::<JoinToken>(),
+            format!("{}0", *text).parse::<JoinToken>(),
             Err(InvalidToken)
         );
     }

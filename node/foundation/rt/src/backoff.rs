@@ -1,6 +1,6 @@
 //! Pauses between attempts to reach another node.
 
-use rand_core::RngCore;
+use rand_core::Rng;
 use std::time::Duration;
 
 /// Pauses that double up to a maximum. Each is random within its upper half, so that nodes that
@@ -26,12 +26,12 @@ impl Backoff {
         self.next = self.min;
     }
 
-    pub fn next(&mut self, rng: &mut impl RngCore) -> Duration {
+    pub fn next(&mut self, rng: &mut impl Rng) -> Duration {
         self.next_within(Duration::MAX, rng)
     }
 
     /// The next pause, at most `longest`.
-    pub fn next_within(&mut self, longest: Duration, rng: &mut impl RngCore) -> Duration {
+    pub fn next_within(&mut self, longest: Duration, rng: &mut impl Rng) -> Duration {
         let whole = self.next.min(longest).as_micros();
         let whole = u64::try_from(whole).unwrap_or(u64::MAX);
         self.next = self.next.saturating_mul(2).min(self.max);

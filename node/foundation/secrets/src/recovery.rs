@@ -5,7 +5,7 @@
 //! with an old backup.
 
 use super::seal::{KEY_BYTES, KeyPair, from_hex};
-use rand_core::RngCore;
+use rand_core::Rng;
 use zeroize::Zeroizing;
 
 /// Every recovery key starts with this, so that people and secret scanners recognize it.
@@ -18,7 +18,7 @@ const CHECKSUM_LEN: usize = 8;
 pub struct RecoveryKey(Zeroizing<[u8; KEY_BYTES]>);
 
 impl RecoveryKey {
-    pub fn generate(rng: &mut impl RngCore) -> Self {
+    pub fn generate(rng: &mut impl Rng) -> Self {
         let mut key = Zeroizing::new([0; KEY_BYTES]);
         rng.fill_bytes(&mut *key);
         RecoveryKey(key)

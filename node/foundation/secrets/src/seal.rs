@@ -16,7 +16,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305};
 use hkdf::Hkdf;
-use rand_core::RngCore;
+use rand_core::Rng;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::Sha256;
 use std::fmt;
@@ -158,7 +158,7 @@ pub fn seal_for(
     to: PublicKey,
     clear: &[u8],
     about: SealContext<'_>,
-    rng: &mut impl RngCore,
+    rng: &mut impl Rng,
 ) -> Option<Sealed> {
     let mut private = Zeroizing::new([0; KEY_BYTES]);
     rng.fill_bytes(&mut *private);
@@ -189,7 +189,7 @@ fn derive_key(
 
 impl DataKey {
     /// Generates a key.
-    pub fn generate(rng: &mut impl RngCore) -> Self {
+    pub fn generate(rng: &mut impl Rng) -> Self {
         let mut key = Zeroizing::new([0; KEY_BYTES]);
         rng.fill_bytes(&mut *key);
         DataKey(key)
@@ -207,7 +207,7 @@ impl DataKey {
     }
 
     /// Encrypts `clear` with this key.
-    pub fn seal(&self, clear: &[u8], about: SealContext<'_>, rng: &mut impl RngCore) -> Sealed {
+    pub fn seal(&self, clear: &[u8], about: SealContext<'_>, rng: &mut impl Rng) -> Sealed {
         let mut nonce = [0; NONCE_BYTES];
         rng.fill_bytes(&mut nonce);
         Sealed::encode(&nonce, &encrypt(&self.0, &nonce, clear, about))

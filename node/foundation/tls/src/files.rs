@@ -2,10 +2,10 @@
 
 use crate::Tls;
 use crate::clients::ClientRules;
+use crate::crypto_provider;
 use crate::verifier::NodeTime;
 use base::config::ClientTls;
 use rt::{Clock, Env, IoThread, Stream, TaskGroup};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
@@ -99,7 +99,7 @@ impl PemFiles {
     pub async fn connect(&self, clock: &Clock, stream: Stream, host: &str) -> io::Result<Stream> {
         let roots = self.roots().map_err(io::Error::other)?;
         let time = Arc::new(NodeTime(clock.clone()));
-        let config = ClientConfig::builder_with_details(Arc::new(default_provider()), time)
+        let config = ClientConfig::builder_with_details(Arc::new(crypto_provider()), time)
             .with_safe_default_protocol_versions()
             .expect("ring supports TLS 1.2 and 1.3")
             .with_root_certificates(roots.unwrap_or_else(RootCertStore::empty));
@@ -126,7 +126,7 @@ impl PemFiles {
 
     fn rules(&self, settings: &ClientTls) -> Result<ClientRules, String> {
         let authorities = self.roots()?.map(|roots| {
-            let provider = Arc::new(default_provider());
+            let provider = Arc::new(crypto_provider());
             WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()
         });
         Ok(ClientRules {
@@ -142,7 +142,7 @@ impl PemFiles {
         };
         let private = PrivateKeyDer::from_pem_slice(&key.content)
             .map_err(|_| key.unusable("it has no unencrypted private key in PEM"))?;
-        let certified = CertifiedKey::from_der(chain.certificates()?, private, &default_provider())
+        let certified = CertifiedKey::from_der(chain.certificates()?, private, &crypto_provider())
             .map_err(|error| {
                 format!(
                     "cannot use {} with {}: {error}; {USABLE}",

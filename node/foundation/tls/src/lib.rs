@@ -150,6 +150,21 @@ pub enum Refused {
     Other,
 }
 
+/// The cryptography of all TLS connections.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but deny.toml bans the alternative, aws-lc"
+)]
+pub fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
+/// Makes [`crypto_provider`] the default of the process, which HTTP clients require. Idempotent.
+pub fn install_crypto_provider() {
+    // An error means that it is installed already.
+    drop(crypto_provider().install_default());
+}
+
 impl Tls {
     /// Without credentials: accepts and opens nothing until [`Tls::install`].
     pub fn new(clock: Clock, is_revoked: IsRevoked) -> Self {
@@ -159,7 +174,7 @@ impl Tls {
     /// As [`Tls::new`], for a server that announces `protocols` with ALPN. It also accepts callers
     /// that offer none.
     pub fn with_protocols(clock: Clock, is_revoked: IsRevoked, protocols: Vec<Vec<u8>>) -> Self {
-        let mut provider = rustls::crypto::ring::default_provider();
+        let mut provider = crypto_provider();
         // AES-128 is faster than AES-256, and as strong as the P-256 keys of the certificates.
         provider
             .cipher_suites

@@ -2,7 +2,7 @@
 
 use crate::{Op, Options};
 use client::remote::Remote;
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::Instant;
 use std::time::Duration;
 
@@ -102,7 +102,7 @@ impl Plan {
     }
 
     /// Request `number`, counted over all clients.
-    pub(crate) fn request(&self, number: u64, rng: &mut impl RngCore) -> Request {
+    pub(crate) fn request(&self, number: u64, rng: &mut impl Rng) -> Request {
         if self.pace == LoadMode::Fill {
             return Request::Put(number);
         }

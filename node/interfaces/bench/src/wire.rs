@@ -5,7 +5,7 @@
 //! Anything else is a connection error, after which the connection is dropped.
 
 use super::plan::{Plan, Request};
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::Stream;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -34,7 +34,7 @@ const _: () = assert!(PUT.len() == GET.len());
 
 impl RequestTemplates {
     /// Request templates for `host` according to `plan`, with a random text as value.
-    pub(crate) fn new(host: &str, plan: &Plan, rng: &mut impl RngCore) -> Self {
+    pub(crate) fn new(host: &str, plan: &Plan, rng: &mut impl Rng) -> Self {
         let key = "0".repeat(KEY_DIGITS);
         let bytes = plan.value_bytes;
         let mut put = PUT.to_vec();
@@ -52,7 +52,7 @@ impl RequestTemplates {
     }
 
     /// Writes the key (and for a put the start of the value) into the template and returns it.
-    pub(crate) fn bytes(&mut self, request: Request, rng: &mut impl RngCore) -> &[u8] {
+    pub(crate) fn bytes(&mut self, request: Request, rng: &mut impl Rng) -> &[u8] {
         let (bytes, key) = match request {
             Request::Put(key) => {
                 let end = self.put.len().min(self.value_at + STAMP_BYTES);

@@ -15,7 +15,7 @@ const YEAR_9999_MS: u64 = 253_402_300_799_000;
 pub fn table(heading: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table
-        .load_preset(presets::NOTHING)
+        .load_style(presets::NOTHING)
         .set_content_arrangement(ContentArrangement::Disabled)
         .set_header(heading.iter().map(|word| word.to_uppercase()));
     table.add_rows(rows);

@@ -12,7 +12,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use rt::{Env, TaskGroup};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
 
@@ -147,7 +146,7 @@ async fn answer(
     request: Request<Incoming>,
     answers: Handler,
     memory: Arc<Mutex<Vec<RecordedRequest>>>,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+) -> Result<Response<Full<Bytes>>, !> {
     let line = line(&request);
     let body = request.into_body().collect().await.unwrap().to_bytes();
     let asked = RecordedRequest {

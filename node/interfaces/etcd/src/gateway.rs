@@ -29,7 +29,6 @@ use rt::timeout_stream::TimeoutStream;
 use rt::{Clock, Stream, TaskGroup};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
-use std::convert::Infallible;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -125,7 +124,7 @@ pub(crate) async fn connection(
             tasks.clone(),
             request,
         );
-        async { Ok::<_, Infallible>(responding.await.unwrap_or_else(|status| error(&status))) }
+        async { Ok::<_, !>(responding.await.unwrap_or_else(|status| error(&status))) }
     });
     let mut server = http1::Builder::new();
     server
@@ -406,12 +405,12 @@ struct Lines(mpsc::Receiver<Bytes>);
 
 impl Body for Lines {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         self.0
             .poll_recv(context)
             .map(|line| line.map(Frame::data).map(Ok))

@@ -14,7 +14,7 @@ use h2::{Ping, PingPong, RecvStream};
 use http::Request;
 use manager_api::security::builtin::Builtin;
 use manager_api::{Condition, Handle, Status};
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::budget::{Budget, Purpose};
 use rt::net::Listener;
 use rt::pool::Pool;

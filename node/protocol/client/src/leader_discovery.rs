@@ -25,7 +25,7 @@ use api_types::operations::ShowCluster;
 use base::error::{Code, Error, Leader};
 use base::types::Term;
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use rt::Instant;
 use std::time::Duration;

@@ -17,7 +17,7 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use manager_api::Handle;
 use manager_api::backup::StorageCheck;
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::storage::Storage;
 use std::collections::BTreeMap;
 use std::time::Duration;

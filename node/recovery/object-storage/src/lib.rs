@@ -94,8 +94,7 @@ fn open_s3(
     variables: &BTreeMap<String, String>,
     retry: RetryConfig,
 ) -> Result<Opened, String> {
-    // An error means that another part of this program has chosen a provider; any is fine.
-    drop(rustls::crypto::ring::default_provider().install_default());
+    tls::install_crypto_provider();
     let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
     if bucket.is_empty() {
         return Err(format!("{S3}{place} has no bucket: use {S3}BUCKET/PREFIX"));

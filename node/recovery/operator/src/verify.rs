@@ -452,7 +452,7 @@ mod tests {
             hash: hash.to_owned(),
         };
         let answer = |(at, copy): (usize, &&[(u64, &str)])| {
-            let hashes = Some(copy.iter().map(hash).collect()).filter(|_| !copy.is_empty());
+            let hashes = (!copy.is_empty()).then(|| copy.iter().map(hash).collect());
             (format!("n{at}"), hashes.ok_or("no response".to_owned()))
         };
         let answers: Answers<Vec<StateHash>> = copies.iter().enumerate().map(answer).collect();

@@ -33,7 +33,7 @@ use base::types::{CONTROL_GROUP, ClusterId, ClusterOrigin, Incarnation, NodeId};
 use control::startup::bootstrap::ClusterIdentity;
 use host::datadir::{DirLock, Dirs, entry_names, find_member_traces, lock_dir, read_identity_file};
 use raft::eraftpb::Entry;
-use rand_core::RngCore;
+use rand_core::Rng;
 use secrets::keyfile;
 use secrets::seal::{DataKey, KEY_BYTES, SealContext, seal_for};
 use state::{Gaps, Restart, Restarted};
@@ -42,7 +42,7 @@ use store::{Store, snapshot};
 use zeroize::Zeroizing;
 
 /// The new cluster.
-pub struct NewCluster<'a, R: RngCore> {
+pub struct NewCluster<'a, R: Rng> {
     /// Configuration of its first member. The data directory must not exist or be empty.
     pub config: &'a Config,
     pub knobs: &'a Knobs,
@@ -66,7 +66,7 @@ pub struct ArchivedLog<'a> {
 }
 
 /// Begins a cluster from a verified snapshot file, and the log after it.
-pub fn begin_from_snapshot<R: RngCore>(
+pub fn begin_from_snapshot<R: Rng>(
     file: &Path,
     log: ArchivedLog<'_>,
     new: NewCluster<'_, R>,
@@ -90,7 +90,7 @@ pub fn begin_from_snapshot<R: RngCore>(
 }
 
 /// Applies the archived log to the state of a backup.
-fn replay<R: RngCore>(
+fn replay<R: Rng>(
     store: &Store,
     log: ArchivedLog<'_>,
     new: &NewCluster<'_, R>,
@@ -175,7 +175,7 @@ fn check_level(what: &str, store: &Store, knobs: &Knobs) -> Result<(), String> {
 }
 
 /// Changes the state in `store` to that of a new cluster, and writes it for the first member.
-fn begin<R: RngCore>(
+fn begin<R: Rng>(
     dirs: Dirs,
     lock: DirLock,
     store: Store,
@@ -262,7 +262,7 @@ fn share_for(
     dirs: &Dirs,
     member: NodeId,
     key: &DataKey,
-    rng: &mut impl RngCore,
+    rng: &mut impl Rng,
 ) -> Result<Holder, String> {
     let mut fresh = Zeroizing::new([0; KEY_BYTES]);
     rng.fill_bytes(&mut *fresh);

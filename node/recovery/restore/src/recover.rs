@@ -21,7 +21,7 @@ use host::datadir::{DirLock, Dirs, MemberRef, former_data, lock_dir, read_identi
 use host::groups::log as groups_log;
 use host::groups::restore::SurvivingReplica;
 use host::log_writer::{from_wal, wal_options};
-use rand_core::RngCore;
+use rand_core::Rng;
 use secrets::keyfile;
 use secrets::seal::{DataKey, SealContext};
 use std::collections::BTreeMap;
@@ -75,7 +75,7 @@ impl RecoverySource {
 
     /// Begins a cluster from the best directory, which stays as it is. Uses the data key of any
     /// of the managers.
-    pub fn begin<R: RngCore>(&self, mut new: NewCluster<'_, R>) -> Result<Unfinished, String> {
+    pub fn begin<R: Rng>(&self, mut new: NewCluster<'_, R>) -> Result<Unfinished, String> {
         let what = "the recovered state";
         check_replayable(what, self.best.level(), new.knobs)?;
         let dirs = Dirs::new(&new.config.data_dir);

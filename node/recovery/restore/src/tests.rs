@@ -16,7 +16,7 @@ use manager_api::Handle;
 use prost::Message;
 use raft::eraftpb::{ConfChange, Entry, EntryType};
 use rand_chacha::ChaCha8Rng;
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::{Rngs, real};
 use state::command::{Command, Op, RaiseLevel};
 use std::os::unix::fs::{MetadataExt, chown};
@@ -633,7 +633,7 @@ fn a_cancelled_restore_deletes_no_directory_behind_a_link() {
 }
 
 /// Creates a cluster without topics.
-fn from_snapshot<R: RngCore>(
+fn from_snapshot<R: Rng>(
     file: &Path,
     log: ArchivedLog<'_>,
     new: NewCluster<'_, R>,

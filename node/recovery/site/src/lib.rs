@@ -33,7 +33,7 @@ use cluster_types::site::{PEER_KEY_SECRET, Site, SitePeer, SiteRole, SiteWitness
 use fleet::secret::Secret;
 use manager_api::Handle;
 use rand_chacha::ChaCha8Rng;
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::{Env, Instant, TaskGroup};
 use state::ClusterState;
 use state::cluster::SiteChange;

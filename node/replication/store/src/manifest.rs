@@ -1,7 +1,7 @@
 //! Checks fjall's manifests before fjall reads them, and that it has a journal.
 //!
 //! Each keyspace is a directory `keyspaces/<id>`. Its file `current` names the current manifest,
-//! `v<number>`, and has that file's checksum. Fjall 3.1.13 writes the checksum and does not compare
+//! `v<number>`, and has that file's checksum. Fjall 3.1.14 writes the checksum and does not compare
 //! it. The manifest lists the tables. Blocks of tables have checksums that fjall checks. The
 //! manifest also has a checksum of each table, which is not compared: that would read all tables,
 //! as the [`Verification`](super::Verification) does.

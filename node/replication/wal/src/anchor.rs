@@ -111,7 +111,7 @@ pub(super) fn read(dir: &Dir) -> Result<AnchorFile, Error> {
     }
     let mut newest = AnchorFile::Unreadable;
     let pages = bytes.chunks(PAGE_BYTES).take(2);
-    for slot in pages.flat_map(|page| page.chunks_exact(SECTOR).take(2)) {
+    for slot in pages.flat_map(|page| page.as_chunks::<SECTOR>().0.iter().take(2)) {
         if let Some(claim) = Claim::decode(slot)? {
             newest = match newest {
                 AnchorFile::Claim(other) if other.sequence > claim.sequence => newest,

@@ -196,7 +196,7 @@ mod tests {
         };
         let mut bytes = vec![1; 3 * PAGE_BYTES];
         read_by_pages(&mut bytes, read).unwrap();
-        for (place, sector) in bytes.chunks_exact(SECTOR).enumerate() {
+        for (place, sector) in bytes.as_chunks::<SECTOR>().0.iter().enumerate() {
             let is_bad = matches!(classify(sector), Sector::Bad);
             assert_eq!(is_bad, (8..16).contains(&place), "sector {place}");
         }

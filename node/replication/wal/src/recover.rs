@@ -267,7 +267,7 @@ pub(super) fn repair_files(dir: &Dir, found: &Scan) -> io::Result<()> {
 /// Whether all sectors in `bytes` belong to `batch`.
 fn is_batch(bytes: &[u8], batch: &BatchLocation) -> bool {
     let expected = (batch.place.segment, batch.batch);
-    bytes.chunks_exact(SECTOR).all(|sector| {
+    bytes.as_chunks::<SECTOR>().0.iter().all(|sector| {
         matches!(classify(sector), Sector::Valid(header, _) if (header.segment, header.batch) == expected)
     })
 }

@@ -526,7 +526,7 @@ impl<'a> Scanner<'a> {
 /// The payload of the batch at the start of `bytes`, if all its sectors are there.
 fn batch_payload(first: &Header, bytes: &[u8]) -> Option<Vec<u8>> {
     let count = first.count as usize;
-    let sectors = bytes.chunks_exact(SECTOR);
+    let sectors = bytes.as_chunks::<SECTOR>().0.iter();
     if sectors.len() < count {
         return None;
     }

@@ -130,9 +130,9 @@ fn packet(from: SocketAddrV4, to: SocketAddrV4, mut header: Vec<u8>) -> Vec<u8> 
     header[..4].copy_from_slice(&[from, to].map(|end| end.port().to_be_bytes()).concat());
     header[16..18].fill(0);
     let addresses = [from, to].map(|end| end.ip().octets()).concat();
-    let words = addresses.chunks_exact(2).chain(header.chunks_exact(2));
+    let words = addresses.as_chunks().0.iter().chain(header.as_chunks().0);
     let sum = words.fold(u16::from(IPPROTO_TCP) + header.len() as u16, |sum, word| {
-        let (sum, carry) = sum.overflowing_add(u16::from_be_bytes([word[0], word[1]]));
+        let (sum, carry) = sum.overflowing_add(u16::from_be_bytes(*word));
         sum + u16::from(carry)
     });
     header[16..18].copy_from_slice(&(!sum).to_be_bytes());

@@ -11,7 +11,6 @@ use http::{HeaderMap, Response, StatusCode};
 use http_body_util::Full;
 use hyper_util::rt::TokioIo;
 use rt::Stream;
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -51,7 +50,7 @@ pub(crate) async fn serve_health(proxy: &Proxy, stream: Stream) -> Result<(), Er
     let service = hyper::service::service_fn(move |_| {
         let mut response = Response::new(Full::new(Bytes::from(text)));
         *response.status_mut() = status;
-        std::future::ready(Ok::<_, Infallible>(response))
+        std::future::ready(Ok::<_, !>(response))
     });
     let serving = hyper::server::conn::http1::Builder::new()
         .max_buf_size(BUFFER_BYTES_MAX)

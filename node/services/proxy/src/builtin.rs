@@ -15,7 +15,7 @@ use base::sync::lock;
 use base::types::ServiceId;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use rand_chacha::rand_core::RngCore;
+use rand_chacha::rand_core::Rng;
 use rt::{Instant, Stream};
 use std::collections::BTreeMap;
 use std::io;

@@ -33,14 +33,13 @@ use http_body_util::{BodyExt, Empty, Full};
 use hyper::body::{Body as _, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use rand_chacha::rand_core::RngCore;
+use rand_chacha::rand_core::Rng;
 use rt::Stream;
 use rt::net::{Accepted, BoxFuture};
 use service::class::Class;
 use service::policy::Feature;
 use service::spec::Traffic;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -238,7 +237,7 @@ impl Client {
         let shared = Arc::clone(&client);
         let service = hyper::service::service_fn(move |request| {
             let client = Arc::clone(&shared);
-            async move { Ok::<_, Infallible>(client.respond(request).await) }
+            async move { Ok::<_, !>(client.respond(request).await) }
         });
         let serving = hyper::server::conn::http1::Builder::new()
             .timer(rt::http::Timer(clock))

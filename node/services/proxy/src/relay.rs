@@ -17,7 +17,7 @@ use base::sync::lock;
 use base::types::{ServiceId, WorkerId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use rand_chacha::rand_core::RngCore;
+use rand_chacha::rand_core::Rng;
 use rt::net::{BoxFuture, IpFilter};
 use rt::{Clock, Env, Instant, Net, Stream, TaskGroup};
 use std::collections::BTreeMap;

@@ -23,7 +23,6 @@ use hyper_util::rt::TokioIo;
 use rt::net::BoxFuture;
 use rt::{Instant, Stream};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -153,7 +152,7 @@ impl IdleUpstreams {
 
     /// Runs while a new connection waits for its first response, and closes the idle connections
     /// that may be in its way.
-    pub(crate) async fn unblock(&self, proxy: &Proxy, new: &ConnectionGuard) -> Infallible {
+    pub(crate) async fn unblock(&self, proxy: &Proxy, new: &ConnectionGuard) -> ! {
         let (task, opened_at) = (new.choice.task, proxy.clock.now());
         proxy.clock.sleep(QUEUED_AFTER).await;
         {

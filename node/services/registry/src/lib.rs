@@ -43,8 +43,7 @@ struct Session {
 
 /// Access to registries, with the credentials in `file`, which is read again for each pull.
 pub fn images(file: Option<&Path>) -> Result<Images, String> {
-    // An error means that another part of this program has chosen a provider; any is fine.
-    drop(rustls::crypto::ring::default_provider().install_default());
+    tls::install_crypto_provider();
     credentials(&read(file)?).map_err(|why| with_file_name(file, &why))?;
     Ok(Arc::new(Registries {
         file: file.map(Path::to_owned),

@@ -40,7 +40,7 @@ use base::knobs::Knobs;
 use base::types::Incarnation;
 use proxy::relay::RelayServer;
 use proxy::{Limits, Proxy, allowed_ips};
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::net::Listener;
 use rt::{Clock, Env, TaskGroup};
 use secrets::keyfile;

@@ -22,7 +22,7 @@ use host::Groups;
 use kafka::Broker;
 use kafka::broker::*;
 use kafka::verify::ReplicaDigest;
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::net::BoxFuture;
 use rt::{Env, TaskGroup};
 use std::collections::{BTreeMap, BTreeSet};

@@ -13,7 +13,7 @@ use access::AuthMode;
 use bytes::{Buf, Bytes, BytesMut};
 use identity::api_key::ApiKeyRefused;
 use identity::scram::ScramHash;
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::Stream;
 use rt::serve::Connection;
 use std::io;

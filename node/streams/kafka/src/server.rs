@@ -13,7 +13,7 @@ use crate::request::{ConnectionState, Reply, handle, memory_max, peek};
 use access::AuthMode;
 use base::sync::lock;
 use bytes::{Buf, Bytes, BytesMut};
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::budget::{Budget, Purpose, Reservation};
 use rt::net::{BoxFuture, Listener, Stream};
 use rt::serve::Port;
@@ -97,7 +97,7 @@ pub struct Context {
     pub(crate) accounts: Arc<dyn Accounts>,
     pub(crate) buckets: Mutex<Buckets>,
     /// For SCRAM.
-    pub(crate) nonces: Mutex<Box<dyn RngCore + Send>>,
+    pub(crate) nonces: Mutex<Box<dyn Rng + Send>>,
     refusals: Arc<RefusalLog>,
     failed_logins: RefusalLog,
     /// In units of [`UNIT_BYTES`].

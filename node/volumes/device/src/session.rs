@@ -15,7 +15,7 @@ use block::{
 };
 use prost::Message;
 use rand_chacha::ChaCha8Rng;
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::{Backoff, Clock, Env};
 use std::ops::Range;
 use std::sync::Mutex;

@@ -9,7 +9,6 @@ use rt::net::Listener;
 use rt::real::{TaskFence, unix_net};
 use rt::{Env, Stream};
 use rustix::fs::{Mode, OFlags};
-use std::convert::Infallible;
 use std::io;
 use std::mem::ManuallyDrop;
 use std::os::fd::OwnedFd;
@@ -130,11 +129,7 @@ impl Shared {
         device.detach().await.map_err(io::Error::other)
     }
 
-    async fn enforce_lease(
-        &self,
-        device: &Device,
-        fence: &mut TaskFence,
-    ) -> io::Result<Infallible> {
+    async fn enforce_lease(&self, device: &Device, fence: &mut TaskFence) -> io::Result<!> {
         let mut leases = device.lease();
         loop {
             let lease = *leases.borrow_and_update();
@@ -166,7 +161,7 @@ impl Shared {
     }
 
     /// Must share a task with `enforce_lease`, whose progress it proves.
-    async fn send_heartbeats(&self) -> Infallible {
+    async fn send_heartbeats(&self) -> ! {
         loop {
             self.tell_guard(&Notice::Heartbeat).await.ok(); // `run` notices the guard's exit.
             sleep(HEARTBEAT_INTERVAL).await;
@@ -296,11 +291,7 @@ fn pin_mount(paths: &Paths) -> io::Result<ManuallyDrop<OwnedFd>> {
 }
 
 /// Also checks after each mount: the volume may have grown while it was detached.
-async fn follow_size(
-    device: &Device,
-    paths: &Paths,
-    failure: &Mutex<Option<String>>,
-) -> Infallible {
+async fn follow_size(device: &Device, paths: &Paths, failure: &Mutex<Option<String>>) -> ! {
     let mut grown_bytes = 0;
     loop {
         let size_bytes = device.size_bytes();

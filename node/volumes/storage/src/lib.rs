@@ -34,7 +34,7 @@ use base::config::Config;
 use base::knobs::{Knobs, Profile};
 use base::types::{ClusterId, Incarnation};
 use host::datadir::{Dirs, mark_log_unusable};
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::net::{LimitedListener, Listener};
 use rt::{Env, Stream};
 use std::path::PathBuf;

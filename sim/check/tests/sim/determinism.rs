@@ -1,7 +1,7 @@
 //! The same seed gives the same trace, within a process and between processes.
 
 use crate::support::*;
-use rand::Rng;
+use rand::RngExt;
 use rt::Rngs;
 use sim::NetConfig;
 use sim::SimWorld;

@@ -2,8 +2,7 @@
 
 use crate::support::*;
 use bytes::Bytes;
-use rand::Rng;
-use rand::RngCore;
+use rand::{Rng, RngExt};
 use rt::Stream;
 use sim::NetConfig;
 use sim::env::net::Span;
@@ -110,7 +109,7 @@ async fn transfer(
     mut from: Stream,
     mut to: Stream,
     bytes: Bytes,
-    mut rng: impl Rng + Send + 'static,
+    mut rng: impl RngExt + Send + 'static,
 ) -> Duration {
     let start = now();
     let sent = bytes.clone();

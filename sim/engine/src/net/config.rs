@@ -3,7 +3,7 @@
 //! A run uses [`NetConfig::default`] (a quiet data centre) or draws a configuration from its seed.
 //! Ranges are inclusive.
 
-use rand::Rng;
+use rand::RngExt;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ impl Span {
     }
 
     /// A random duration from the range.
-    pub fn draw(&self, rng: &mut impl Rng) -> Duration {
+    pub fn draw(&self, rng: &mut impl RngExt) -> Duration {
         let (min, max) = (nanos(self.min), nanos(self.max));
         Duration::from_nanos(rng.random_range(min..=max.max(min)))
     }
@@ -99,7 +99,7 @@ impl Default for NetConfig {
 impl NetConfig {
     /// Draws a network: from one rack to three continents, without or with loss, windows from 16
     /// KiB to 1 MiB.
-    pub fn draw(rng: &mut impl Rng) -> Self {
+    pub fn draw(rng: &mut impl RngExt) -> Self {
         let near = rng.random_range(50..=300);
         let far = near + [200, 1_000, 10_000, 60_000][rng.random_range(0..4)];
         NetConfig {

@@ -14,7 +14,7 @@ use super::link::Link;
 use super::trace::{Counters, HostName, NetTrace, Note, Pair};
 use crate::timer::set_timer;
 use madsim::time::TimeHandle;
-use rand::Rng;
+use rand::RngExt;
 use rt::Rngs;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};

@@ -10,7 +10,7 @@ use super::core::{Core, Event};
 use super::link::Link;
 use super::trace::Note;
 use super::{Network, known};
-use rand::Rng;
+use rand::RngExt;
 use std::time::Duration;
 
 impl Network {

@@ -15,7 +15,7 @@ use super::core::{Core, Event, chance};
 use super::dial::process_ended;
 use super::trace::Note;
 use bytes::{Buf, Bytes};
-use rand::Rng;
+use rand::RngExt;
 use std::io::{self, ErrorKind};
 use std::task::{Context, Poll};
 use std::time::Duration;

@@ -21,7 +21,7 @@ use crate::trace::{Level, Recorder};
 use futures::future::{join, join_all};
 use madsim::time::{sleep, timeout};
 use proxy::{Limits, Named, Proxy};
-use rand::Rng;
+use rand::RngExt;
 use rt::{Net, Stream};
 use scenarios::failure;
 use setup::{Call, Setup, one_of};
@@ -96,7 +96,7 @@ struct Episode {
 }
 
 impl Episode {
-    async fn run(&self, rng: &mut impl Rng) {
+    async fn run(&self, rng: &mut impl RngExt) {
         let (wire, recorder) = (&self.wire, &self.wire.recorder);
         let (tables, followed) = watch::channel(wire.setup().table());
         drop(spawn(self.proxy.clone().run(followed)));

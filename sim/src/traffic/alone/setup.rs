@@ -5,7 +5,7 @@ use crate::traffic::bugs::TrafficBug;
 use crate::traffic::exchange::{Order, Response, Shape};
 use base::types::{ServiceId, TaskId};
 use proxy::{Backend, Service, Table};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 use serde_json::{Value, from_value, json};
 use service::spec::Traffic;
@@ -130,7 +130,7 @@ pub(super) struct Try {
     pub(super) done: Option<Duration>,
 }
 
-pub(super) fn one_of<T: Copy>(choices: &[T], rng: &mut impl Rng) -> T {
+pub(super) fn one_of<T: Copy>(choices: &[T], rng: &mut impl RngExt) -> T {
     choices[rng.random_range(0..choices.len())]
 }
 
@@ -138,11 +138,11 @@ pub(super) fn is_local(task: usize) -> bool {
     task.is_multiple_of(5)
 }
 
-fn draw_target(rng: &mut impl Rng) -> Target {
+fn draw_target(rng: &mut impl RngExt) -> Target {
     (one_of(&[0, 0, 0, 1], rng), rng.random_range(80..=81))
 }
 
-fn draw_limits(rng: &mut impl Rng) -> Traffic {
+fn draw_limits(rng: &mut impl RngExt) -> Traffic {
     let choices = [
         ("connections_max", json!(rng.random_range(1..4))),
         ("waiting_max", json!(rng.random_range(1..4))),
@@ -167,7 +167,7 @@ fn draw_limits(rng: &mut impl Rng) -> Traffic {
 }
 
 impl Setup {
-    pub(super) fn draw(bug: Option<TrafficBug>, rng: &mut impl Rng) -> Self {
+    pub(super) fn draw(bug: Option<TrafficBug>, rng: &mut impl RngExt) -> Self {
         use {Ingress::*, Shape::*};
         let shapes = [
             HalfClose,
@@ -202,7 +202,7 @@ impl Setup {
     }
 
     /// A change between two rounds.
-    pub(super) fn edit(&mut self, now: Duration, rng: &mut impl Rng) {
+    pub(super) fn edit(&mut self, now: Duration, rng: &mut impl RngExt) {
         let (target, port) = (draw_target(rng), rng.random_range(7_000..=7_001_u16));
         let route = (rng.random_range(0..3), rng.random_range(0..3));
         let service = &mut self.services[target.0];
@@ -234,7 +234,7 @@ impl Setup {
     }
 
     /// A change while calls are under way.
-    pub(super) fn disturb(&mut self, now: Duration, rng: &mut impl Rng) {
+    pub(super) fn disturb(&mut self, now: Duration, rng: &mut impl RngExt) {
         let tries = self.calls.iter().rev().flat_map(|call| &call.tries);
         let task = tries.take(3).map(|tried| tried.task).choose(rng);
         // Faults mostly hit a task in the middle of a call.
@@ -258,7 +258,7 @@ impl Setup {
         }
     }
 
-    fn replace_task(&mut self, now: Duration, rng: &mut impl Rng) {
+    fn replace_task(&mut self, now: Duration, rng: &mut impl RngExt) {
         let (service, slot) = (draw_target(rng).0, rng.random_range(1..=3));
         for task in &mut self.tasks {
             if (task.service, task.slot) == (service, slot) {
@@ -326,7 +326,7 @@ impl Setup {
     }
 
     /// Returns their ids.
-    pub(super) fn draw_calls(&mut self, now: Duration, rng: &mut impl Rng) -> Range<usize> {
+    pub(super) fn draw_calls(&mut self, now: Duration, rng: &mut impl RngExt) -> Range<usize> {
         let first = self.calls.len();
         // Clients without keep-alive that call the same route can share connections.
         let popular = Some(self.draw_destination(rng))
@@ -363,7 +363,7 @@ impl Setup {
         first..self.calls.len()
     }
 
-    fn draw_destination(&self, rng: &mut impl Rng) -> Call {
+    fn draw_destination(&self, rng: &mut impl RngExt) -> Call {
         let mut call = Call::default();
         let to = &mut call.order.to;
         to.ingress = self.ingresses.pick(rng);
@@ -394,7 +394,7 @@ impl Setup {
         call
     }
 
-    fn draw_messages(&self, order: &mut Order, rng: &mut impl Rng) {
+    fn draw_messages(&self, order: &mut Order, rng: &mut impl RngExt) {
         order.method = one_of(&["GET", "GET", "PUT", "DELETE", "POST", "PATCH"], rng);
         order.is_chunked = rng.random_bool(0.25);
         let sizes = [0, 0, 100, 100, 100, 100, 100, 20_000, 65_536, 65_537];

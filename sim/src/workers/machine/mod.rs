@@ -22,7 +22,7 @@ use crate::mounts::Mounts;
 use crate::traffic::{Program, Programs};
 use base::types::TaskId;
 use madsim::runtime::NodeHandle;
-use rand::Rng;
+use rand::RngExt;
 use rt::{Clock, Instant};
 use service::spec::RestartCondition;
 use std::collections::{BTreeMap, BTreeSet};

@@ -44,8 +44,7 @@ impl HttpSender {
         if let Some(client) = clients.get(scheme) {
             return Ok(client.clone());
         }
-        // An error means that a provider is installed already.
-        drop(rustls::crypto::ring::default_provider().install_default());
+        tls::install_crypto_provider();
         // Requests are rare, and an idle connection may be dead by the next one.
         let mut builder = Client::builder()
             .pool_max_idle_per_host(0)

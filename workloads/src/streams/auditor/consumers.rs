@@ -5,7 +5,7 @@ use super::Auditor;
 use crate::streams::history::{REPLICATED, TopicPartition};
 use crate::streams::requests::*;
 use kafka::apis::{CONSUMER_GROUP_HEARTBEAT, LIST_GROUPS, TXN_OFFSET_COMMIT};
-use rand::Rng;
+use rand::RngExt;
 use scenarios::Checker;
 use std::collections::BTreeMap;
 use stream::ErrorCode::*;

@@ -11,7 +11,7 @@ use api_types::operations::{ProduceRecords, ReadRecords, ShowPartition};
 use api_types::params::*;
 use api_types::streams::{self as http, NewRecord, RecordHeader};
 use kafka::apis::LIST_OFFSETS;
-use rand::Rng;
+use rand::RngExt;
 use std::num::NonZeroU64;
 use stream_log::records::Record;
 

@@ -24,7 +24,7 @@ use api_types::{Call, Operation};
 use base::error::Code;
 use futures::FutureExt;
 use kafka::wire::Wire;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use rt::{Env, TaskGroup};
 use scenarios::Checker;
@@ -50,7 +50,7 @@ pub enum Audit {
 }
 
 impl Audit {
-    pub fn draw(rng: &mut impl Rng) -> Swarm<Audit> {
+    pub fn draw(rng: &mut impl RngExt) -> Swarm<Audit> {
         use Audit::*;
         let optional = [
             (ListOffsets, 16),
@@ -191,12 +191,7 @@ impl Auditor {
         places.retain(|place| place.topic != REPLACED);
         let count = self.rng.random_range(1..=most);
         places.first()?;
-        Some(
-            places
-                .choose_multiple(&mut *self.rng, count)
-                .cloned()
-                .collect(),
-        )
+        Some(places.sample(&mut *self.rng, count).cloned().collect())
     }
 
     fn pick<T: Clone>(&mut self, choices: &[T]) -> T {

@@ -9,7 +9,7 @@ use api_types::params::{FORWARD, GROUP};
 use api_types::streams::{ResetRequest, ResetTo};
 use kafka::apis::{OFFSET_COMMIT, OFFSET_FETCH};
 use kafka::wire::Wire;
-use rand::Rng;
+use rand::RngExt;
 use scenarios::Checker;
 use stream::ErrorCode::*;
 

@@ -15,7 +15,7 @@ use base::config::TokenText;
 use bytes::Bytes;
 use kafka::apis::{FETCH, LIST_OFFSETS, OFFSET_FETCH};
 use kafka::wire::Wire;
-use rand::Rng;
+use rand::RngExt;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use stream::ErrorCode::*;

@@ -14,7 +14,7 @@ use api_types::params::{MEMBER, TOPIC};
 use api_types::streams::{PartitionsRequest, SettingsRequest};
 use base::types::NodeId;
 use kafka::apis::{CREATE_TOPICS, DELETE_TOPICS, METADATA, OFFSET_FETCH};
-use rand::Rng;
+use rand::RngExt;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use stream::ErrorCode::*;

@@ -5,7 +5,7 @@ use crate::streams::client::error;
 use crate::streams::history::TopicPartition;
 use crate::streams::requests::*;
 use kafka::apis::{OFFSET_COMMIT, OFFSET_FETCH};
-use rand::Rng;
+use rand::RngExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use stream::ErrorCode;

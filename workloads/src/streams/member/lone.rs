@@ -5,7 +5,7 @@ use super::{Member, RETRY_PAUSE};
 use crate::streams::client::error;
 use crate::streams::requests::*;
 use kafka::apis::{DESCRIBE_GROUPS, HEARTBEAT, JOIN_GROUP};
-use rand::Rng;
+use rand::RngExt;
 use scenarios::Checker;
 use std::time::Duration;
 use stream::ErrorCode::{self, CoordinatorNotAvailable, NotCoordinator};

@@ -15,7 +15,7 @@ use identity::{
     TrustBundle, credentials_file,
 };
 use rand_chacha::ChaCha8Rng;
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::{Env, IoThread};
 use secrets::keyfile;
 use secrets::seal::{

@@ -9,7 +9,7 @@ use base::types::Revision;
 use bytes::Bytes;
 use kv::command::KeyEvent;
 use kv::{HistoryQuery, WatchBatch};
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::budget::{Budget, Purpose};
 use std::collections::BTreeMap;
 use std::sync::Arc;

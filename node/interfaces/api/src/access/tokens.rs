@@ -12,7 +12,7 @@ use base::error::Error;
 use base::records::CommandResult;
 use base::sync::lock;
 use identity::JoinToken;
-use rand_core::RngCore;
+use rand_core::Rng;
 
 /// Random bytes in a token.
 const BYTES: usize = 32;

@@ -27,7 +27,6 @@ use kv::{HistoryQuery, WatchBatch};
 use manager_api::watches::SingleWatch;
 use manager_api::{Condition, Status};
 use serde::Serialize;
-use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -74,7 +73,7 @@ pub(crate) fn event_stream(
     rest: impl Stream<Item = String> + Send + 'static,
 ) -> Response {
     let chunks = futures::stream::iter([first]).chain(rest);
-    let chunks = chunks.map(|chunk| Ok::<_, Infallible>(Bytes::from(chunk)));
+    let chunks = chunks.map(|chunk| Ok::<_, !>(Bytes::from(chunk)));
     let mut response = content_response(StatusCode::OK, "text/event-stream", Bytes::new());
     *response.body_mut() = Body::from_stream(chunks);
     response

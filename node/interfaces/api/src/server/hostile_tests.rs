@@ -7,7 +7,7 @@
 use crate::test_server::{TestServer, parse};
 use base::config::Limits;
 use manager_api::Condition;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -21,7 +21,6 @@ use futures::StreamExt;
 use http::{HeaderValue, StatusCode, Uri};
 use hyper::body::Incoming;
 use rt::net::BoxFuture;
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::Arc;
 use strsim::osa_distance;
@@ -92,7 +91,7 @@ impl HttpService {
         &self,
         connected: Arc<Connected>,
         request: http::Request<Incoming>,
-    ) -> BoxFuture<'static, Result<Response, Infallible>> {
+    ) -> BoxFuture<'static, Result<Response, !>> {
         let admitted = self.admit(&request);
         let mut request = request.map(axum::body::Body::new);
         if let Err(error) = admitted {

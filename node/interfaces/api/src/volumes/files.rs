@@ -8,7 +8,7 @@ use base::sync::lock;
 use base::types::{TaskId, WorkerId};
 use bytes::Bytes;
 use fleet::Fleet;
-use rand_core::RngCore;
+use rand_core::Rng;
 use scheduler::model::{Status, Transfer, Volume};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

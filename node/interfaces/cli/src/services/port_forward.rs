@@ -15,7 +15,6 @@ use futures::{StreamExt, future};
 use rt::Stream;
 use rt::net::Listener;
 use serde_json::json;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
@@ -70,7 +69,7 @@ pub(super) async fn run(
 }
 
 impl Forwarder<'_> {
-    async fn serve(self, mut listener: Box<dyn Listener>) -> Infallible {
+    async fn serve(self, mut listener: Box<dyn Listener>) -> ! {
         let mut connections = FuturesUnordered::new();
         loop {
             tokio::select! {

@@ -15,7 +15,6 @@ use base64::engine::general_purpose::STANDARD;
 use client::remote::Remote;
 use serde_json::{Value, json};
 use service::{Desired, State, name_and_slot};
-use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
@@ -159,9 +158,9 @@ impl<'a> Session<'a> {
         Call::new().with(&TASK, self.task).with(&EXEC, self.id)
     }
 
-    async fn follow_size(self, terminal: Option<(&Terminal, TerminalSize)>) -> Infallible {
+    async fn follow_size(self, terminal: Option<(&Terminal, TerminalSize)>) -> ! {
         let Some((terminal, mut known)) = terminal else {
-            return std::future::pending().await;
+            std::future::pending().await
         };
         loop {
             let size = size_of(terminal);

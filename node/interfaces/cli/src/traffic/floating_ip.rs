@@ -7,7 +7,6 @@ use api_types::operations::{AddFloatingIp, ListFloatingIps, RemoveFloatingIp};
 use api_types::params::FLOATING_IP;
 use clap::Subcommand;
 use client::remote::Remote;
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -67,7 +66,7 @@ pub(crate) async fn run(
 }
 
 /// An address or a name as the cluster lists it. The cluster checks it.
-fn canonical(text: &str) -> Result<String, Infallible> {
+fn canonical(text: &str) -> Result<String, !> {
     Ok(match text.parse::<IpAddr>() {
         Ok(address) => address.to_string(),
         Err(_) => text.trim_end_matches('.').to_ascii_lowercase(),

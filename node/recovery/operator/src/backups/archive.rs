@@ -19,7 +19,6 @@ use client::remote::{Error, Remote, decode};
 use rt::Instant;
 use rt::storage::Storage;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -213,7 +212,7 @@ impl Archive<'_> {
     }
 
     /// Archives the topics. Creates a backup with them whenever `lacks_topics` is set.
-    async fn follow_topics(&self, lacks_topics: &AtomicBool) -> Infallible {
+    async fn follow_topics(&self, lacks_topics: &AtomicBool) -> ! {
         let (clock, mut topics) = (&self.remote.clock, self.topic_archiver());
         let (mut failures, mut complete_at, mut reported_at) = (0, None, None);
         loop {

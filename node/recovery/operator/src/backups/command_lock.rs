@@ -7,7 +7,6 @@ use api_types::backup::BackupLockRequest;
 use api_types::operations::LockBackupCommands;
 use client::remote::{Error, Remote};
 use cluster_types::backup_schedule::{LOCK_TTL_MS, LockStep};
-use std::convert::Infallible;
 use std::time::Duration;
 
 const RENEW_INTERVAL: Duration = Duration::from_millis(LOCK_TTL_MS / 6);
@@ -47,7 +46,7 @@ impl CommandLock<'_> {
         Ok(())
     }
 
-    async fn keep_renewing(&self) -> Infallible {
+    async fn keep_renewing(&self) -> ! {
         loop {
             self.remote.clock.sleep(RENEW_INTERVAL).await;
             // The renewal after the work decides.

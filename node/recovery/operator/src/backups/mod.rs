@@ -30,7 +30,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use client::remote::{Error, Remote, decode, is_of_leader};
 use cluster_types::backup_schedule::BackupReport;
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::storage::{Object, Storage};
 use rt::{Env, IoThread};
 use secrets::recovery::RecoveryKey;

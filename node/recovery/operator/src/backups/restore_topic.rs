@@ -17,7 +17,7 @@ use base::error::{Code, Error as ApiError};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::remote::{Error, Remote};
-use rand_core::RngCore;
+use rand_core::Rng;
 use std::ops::Range;
 use std::time::Duration;
 use stream::backup::Checkpoint;

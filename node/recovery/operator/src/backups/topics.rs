@@ -21,7 +21,6 @@ use client::remote::{Error, Remote};
 use futures::{StreamExt, TryStreamExt};
 use rt::storage::Storage;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -218,7 +217,7 @@ async fn copy_all(
 
 /// Keeps the checkpoints of the partitions valid that wait for their copy: all but the first
 /// `begun` of `queue`. A later checkpoint could have commits that the other partitions lack.
-async fn delay_compaction(queue: &[&Source<'_>], begun: &AtomicUsize) -> Infallible {
+async fn delay_compaction(queue: &[&Source<'_>], begun: &AtomicUsize) -> ! {
     while let Some(next) = queue.get(begun.load(Ordering::Relaxed)) {
         next.remote.clock.sleep(RENEW_INTERVAL).await;
         let mut reading = Vec::new();

@@ -19,7 +19,7 @@ use api_types::site::{
 use client::remote::{Error, Remote};
 use cluster_types::site::{FOLLOWER_USER_PREFIX, PEER_USER};
 use cluster_types::site_topics::matches;
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::Env;
 use serde_json::json;
 use std::time::Duration;

@@ -6,7 +6,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use rt::Stream;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -58,8 +57,7 @@ impl Metrics {
 
 /// Serves one request. The caller limits the time.
 pub(super) async fn serve(stream: Stream, metrics: Arc<Metrics>) -> io::Result<()> {
-    let service =
-        service_fn(|request| std::future::ready(Ok::<_, Infallible>(metrics.answer(&request))));
+    let service = service_fn(|request| std::future::ready(Ok::<_, !>(metrics.answer(&request))));
     let mut builder = http1::Builder::new();
     builder
         .header_read_timeout(None)

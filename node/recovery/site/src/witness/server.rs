@@ -4,12 +4,11 @@ use super::disk::{Disk, Stored, TOKEN_FILE};
 use super::metrics::{self, Metrics, count};
 use super::register::{Register, Request};
 use super::wire::{Connection, Nonce, Reply};
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::budget::Budget;
 use rt::net::Listener;
 use rt::serve::Port;
 use rt::{Clock, Env, Stream, TaskGroup};
-use std::convert::Infallible;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -30,7 +29,7 @@ pub async fn run(
     dir: &Path,
     address: &str,
     metrics_address: Option<&str>,
-) -> Result<Infallible, String> {
+) -> Result<!, String> {
     let failed = |error: io::Error| format!("the data directory {}: {error}", dir.display());
     let thread = env.io_threads.open("witness");
     let mut random = [0; 32];

@@ -23,7 +23,7 @@ use base::knobs::Knobs;
 use base::types::{Consistency, GroupId, Index, NODE_GROUP, NodeId, Role, Term};
 use bytes::Bytes;
 use raft::eraftpb::ConfChange;
-use rand_core::RngCore;
+use rand_core::Rng;
 use replica::state_machine::StateMachine;
 use replica::{RemovedBefore, Replica};
 use rt::{Clock, Instant, IoThread, Reply};

@@ -11,7 +11,7 @@ use crate::Host;
 use crate::snapshots::fetch_queue::FETCHES_MAX;
 use crate::snapshots::transfer::{FetchError, SPACE_ADVICE};
 use base::types::{GroupId, NodeId};
-use rand_core::RngCore;
+use rand_core::Rng;
 use replica::SnapshotDemand;
 use rt::Instant;
 use std::collections::BTreeMap;

@@ -17,7 +17,7 @@ use base::types::{Index, NodeId, Role, Term};
 use bytes::Bytes;
 use raft::eraftpb::{ConfChangeType, ConfState, Entry, EntryType, Message, MessageType};
 use raft::{Config, RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

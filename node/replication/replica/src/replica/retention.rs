@@ -78,10 +78,7 @@ pub(super) fn may_hold_log(log_bytes: u64, snapshot_bytes: u64, knobs: &Knobs) -
     } else {
         1
     };
-    if log_bytes > log_bytes_max.max(snapshot_bytes * factor) {
-        return false;
-    }
-    true
+    log_bytes <= log_bytes_max.max(snapshot_bytes * factor)
 }
 
 /// The last entry that `log` can remove when a snapshot at `index` is durable and those in

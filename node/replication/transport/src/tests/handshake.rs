@@ -300,7 +300,7 @@ async fn garbage_after_the_handshake_ends_only_the_connection() {
 }
 
 /// A frame of `kind` with a valid checksum and a random payload.
-fn garbled(rng: &mut impl rand_core::RngCore, kind: u8) -> Vec<u8> {
+fn garbled(rng: &mut impl rand_core::Rng, kind: u8) -> Vec<u8> {
     let mut body = vec![0; 40];
     rng.fill_bytes(&mut body);
     body[..2].copy_from_slice(&[VERSION, kind]);

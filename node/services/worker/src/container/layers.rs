@@ -282,7 +282,7 @@ impl Layer<'_> {
         let (kind, header) = (entry.header().entry_type(), entry.header());
         let (mode, mtime) = (header.mode()?, header.mtime()?);
         let owner = (id(header.uid()?)?, id(header.gid()?)?);
-        let owner = Some(owner).filter(|_| self.is_root);
+        let owner = self.is_root.then_some(owner);
         let parent = self.stack.copy_up(merged)?;
         match kind {
             EntryType::Directory => {

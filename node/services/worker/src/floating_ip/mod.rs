@@ -14,7 +14,6 @@ use futures::stream::FuturesUnordered;
 use rt::net::BoxFuture;
 use rt::{Clock, Instant};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -166,7 +165,7 @@ impl FloatingIps {
         let verified = Mutex::new(Ok(()));
         let verifying = async {
             if ip.hook.is_none() {
-                return std::future::pending::<Infallible>().await;
+                std::future::pending::<()>().await;
             }
             loop {
                 let result = self.addresses.verify_hook(&ip).await;

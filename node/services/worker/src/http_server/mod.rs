@@ -47,7 +47,6 @@ use rt::net::Listener;
 use rt::serve::{Connection, Port};
 use rt::{Clock, Instant, Stream, TaskGroup};
 use serde_json::json;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tls::first_bytes::FirstBytes;
@@ -180,7 +179,7 @@ async fn connection(server: Arc<Server>, stream: Stream, turn: Arc<Turn>) {
             if let Some((_, exec_routes::Action::Stream(_))) = exec_routes::route(&request) {
                 lock(&turn.held).take();
             }
-            Ok::<_, Infallible>(answer(&server, peer.as_deref(), is_container, request).await)
+            Ok::<_, !>(answer(&server, peer.as_deref(), is_container, request).await)
         }
     });
     let mut builder = http1::Builder::new();

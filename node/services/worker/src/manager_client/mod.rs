@@ -49,7 +49,7 @@ use base::sync::lock;
 use base::types::{ClusterId, Epoch, Incarnation, WorkerId};
 use client::{Attempts, Pool, Retry, request};
 use rand_chacha::ChaCha8Rng;
-use rand_core::RngCore;
+use rand_core::Rng;
 use rt::connection::{Connection, RawResponse};
 use rt::{Clock, Instant, Net, TaskGroup};
 use std::collections::BTreeSet;

@@ -2,7 +2,6 @@
 
 use super::{Device, DeviceState, Mounter, Mounts, reaches, storage};
 use rt::{Instant, IoThread, Stream};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -113,7 +112,7 @@ impl<'a> Limiter<'a> {
         }
     }
 
-    pub(super) async fn run(mut self) -> Infallible {
+    pub(super) async fn run(mut self) -> ! {
         reaches(self.device, |state| *state == DeviceState::Mounted).await;
         let clock = &self.mounts.env.clock;
         let mut last: Option<Limit> = None;

@@ -5,7 +5,6 @@ use crate::manager_client::outbox::Outbox;
 use cluster_types::storage::StorageReport;
 use proxy::tunnel::Auth;
 use rt::{Instant, Stream};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
@@ -88,7 +87,7 @@ pub(super) async fn connect(host: &dyn Host) -> Result<Stream, String> {
 }
 
 impl Link {
-    async fn serve(&mut self) -> Result<Infallible, String> {
+    async fn serve(&mut self) -> Result<!, String> {
         let (clock, mut changes) = (
             self.mounts.env.clock.clone(),
             self.mounts.desired.subscribe(),

@@ -4,7 +4,6 @@ use super::space::Limiter;
 use super::table::{Table, Volume};
 use super::{Device, DeviceConfig, DeviceState, Mounter, Mounts, RETRY_MIN, reaches};
 use futures::future::OptionFuture;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use worker_protocol::assignment::Attachment;
@@ -193,7 +192,7 @@ impl Supervisor {
         }
     }
 
-    async fn check_growth(&self, device: &Arc<dyn Device>) -> Infallible {
+    async fn check_growth(&self, device: &Arc<dyn Device>) -> ! {
         reaches(device, |state| *state == DeviceState::Mounted).await;
         loop {
             let growth_error = device.growth_error().await;

@@ -11,7 +11,6 @@ use base::sync::lock;
 use base::types::TaskId;
 use rt::Clock;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -92,7 +91,7 @@ impl Writers {
         }
     }
 
-    async fn report_frozen(&self, writers: &[TaskId]) -> Infallible {
+    async fn report_frozen(&self, writers: &[TaskId]) -> ! {
         loop {
             self.clock.sleep(FROZEN_TICK).await;
             for task in writers {

@@ -23,7 +23,6 @@ use rt::processes::Usage;
 use rt::{Clock, Env, Instant, TaskGroup, real};
 use service::spec::Amounts;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -338,9 +337,10 @@ impl TestCluster {
                     let (clock, script) = (clock.clone(), Arc::clone(&script));
                     let service = service_fn(move |request| {
                         let (clock, script) = (clock.clone(), Arc::clone(&script));
-                        async move { Ok::<_, Infallible>(serve(number, &clock, &script, request).await) }
+                        async move { Ok::<_, !>(serve(number, &clock, &script, request).await) }
                     });
-                    let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), service);
+                    let connection =
+                        http1::Builder::new().serve_connection(TokioIo::new(stream), service);
                     group.spawn(async move { drop(connection.await) });
                 }
             });

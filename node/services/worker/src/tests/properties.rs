@@ -184,7 +184,7 @@ fn the_model_reaches_all_checked_situations() {
             crashes: true,
         });
         for _ in 0..200 {
-            let number = rand_core::RngCore::next_u64(&mut rng);
+            let number = rand_core::Rng::next_u64(&mut rng);
             world.act((number as u8, (number >> 8) as u16, (number >> 24) as u16));
         }
         met.add(&world.coverage);

@@ -19,7 +19,6 @@ use rt::net::BoxFuture;
 use rt::{Env, TaskGroup};
 use rustix::fs::{FlockOperation, Mode, OFlags, flock, open};
 use rustix::process::Signal;
-use std::convert::Infallible;
 use std::fs;
 use std::io::{self, Write};
 use std::net::IpAddr;
@@ -361,7 +360,7 @@ fn read_invitation(argument: &str) -> Result<Invitation, Error> {
     ))
 }
 
-fn exec_without(secret: &str) -> io::Result<Infallible> {
+fn exec_without(secret: &str) -> io::Result<!> {
     let (reader, mut writer) = io::pipe()?;
     writer.write_all(secret.trim().as_bytes())?;
     drop(writer);
