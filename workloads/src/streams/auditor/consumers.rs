@@ -71,7 +71,8 @@ impl Auditor {
         let partitions = vec![message!(TxnCommitPartition)];
         let topics = vec![message!(TxnCommitTopic, name: REPLICATED.into(), partitions)];
         let request = message!(TxnOffsetCommitRequest, transactional_id: name.clone(), topics,
-            group_id: name.clone(), member_id: "former".into(), generation_id: 1);
+            group_id: name.clone(), member_id: "former".into(),
+            generation_id_or_member_epoch: 1);
         self.expect(&address, &request, UnknownMemberId).await?;
         for id in ids {
             self.ask(&address, &leave(&name, &id)).await?;

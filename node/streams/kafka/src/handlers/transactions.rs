@@ -169,7 +169,7 @@ pub(crate) async fn commit_offsets(
         group: request.group_id,
         member_id: request.member_id,
         instance_id: request.group_instance_id,
-        generation: request.generation_id,
+        generation: request.generation_id_or_member_epoch,
     };
     let topics: Vec<CommitTopic> = request.topics.into_iter().map(commit_topic).collect();
     let commits = Commits::new(context, header, &topics);

@@ -46,7 +46,7 @@ where
     Theirs: Decodable + Encodable + Message + Debug,
 {
     let api = Api::find(key).unwrap();
-    // It has the versions of Kafka 4.1.
+    // It has the versions of Kafka 4.4.
     for version in api.oldest.max(Theirs::VERSIONS.min)..=api.max.min(Theirs::VERSIONS.max) {
         let what = format!("{} version {version}", api.name);
         let is_flexible = api.is_flexible(version);
