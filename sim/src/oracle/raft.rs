@@ -166,6 +166,10 @@ impl RaftChecker {
                 self.nodes.retain(|(id, _), _| *id != node);
                 self.nodes.insert((node, CONTROL_GROUP), seen);
             }
+            // The log of partitions can fail and be reopened within one process.
+            Event::Recovered { .. } => self
+                .nodes
+                .retain(|(id, group), _| *id != node || *group == CONTROL_GROUP),
             Event::RoleChanged {
                 group,
                 role: Role::Leader,

@@ -15,7 +15,7 @@ use crate::{Host, TaskResult};
 use base::files::sync_dir;
 use base::sync::lock;
 use base::types::{CONTROL_GROUP, GroupId};
-use rt::{Instant, IoThread};
+use rt::{Event, Instant, IoThread};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -258,6 +258,11 @@ impl Host {
             }
         };
         let (io_thread, spare_thread) = self.groups_log.threads.clone()?;
+        if matches!(self.groups_log.state, State::Closed(_)) {
+            let detail = "reopened the log of partitions after a failure".to_owned();
+            self.shared.env.journal.record(Event::Recovered { detail });
+        }
+
         let clock = self.shared.env.clock.clone();
         self.groups_log.state = State::Open(LogWriter::new(wal, io_thread, spare_thread, clock));
         Some(groups)
