@@ -14,7 +14,7 @@ use base::config::load::{Sources, load};
 use base::config::{Config, TokenText};
 use cli::Error;
 use cli::daemons::machine::{Leave, parse_worker_flags};
-use machine::{Agent, Host, Record};
+use machine::{Agent, Host, Record, Setup};
 use rt::net::BoxFuture;
 use rt::{Env, Net, TaskGroup};
 use scenarios::{Failure, failure};
@@ -79,6 +79,27 @@ pub(crate) fn spawn_agent(cluster: &Cluster, name: &str) {
         let (env, tasks, dir) = (host.env(Owner::Worker), TaskGroup::default(), host.dir());
         Agent::new(env, tasks, &dir).run(&mut host).await;
     }));
+}
+
+/// As the worker's systemd unit does at boot: if the machine's address has changed while it was
+/// off, rewrites its settings and restarts its nodes. Call it in the worker's process.
+pub(crate) async fn follow_address(cluster: &Cluster, name: &str) -> Result<(), Error> {
+    let mut host = SimHost::new(cluster, name);
+    let Some(mut record) = Record::read(&host.dir())? else {
+        return Ok(());
+    };
+
+    let setup = Setup {
+        env: host.env(Owner::Worker),
+        tasks: TaskGroup::default(),
+        invitation: None,
+        host: &mut host,
+    };
+    setup.follow_address(&mut record).await?;
+    if record.has_moved {
+        host.restart(&record).await?;
+    }
+    Ok(())
 }
 
 /// Runs `seaworthy leave` on the machine `name`.

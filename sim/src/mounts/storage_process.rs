@@ -119,7 +119,9 @@ async fn run(host: Host, setup: storage::Setup, signals: watch::Receiver<()>) {
                 Action::DiskFull { .. } | Action::DiskSyncError { .. }
             )
         });
-    if let (Err(error), false) = (result, has_bad_disks) {
+    if let (Err(error), false) = (result, has_bad_disks)
+        && !error.contains("Read-only file system")
+    {
         recorder.fail(failure!("storage_halted: on {}: {error}", host.name));
     }
 }

@@ -68,7 +68,9 @@ fn is_halt_justified(cluster: &Cluster, reason: &str) -> bool {
         )
     };
     let mut steps = cluster.plan.steps.iter();
-    reason.contains("Input/output error") || steps.any(|planned| damages(&planned.step.action))
+    let disk_errors = ["Input/output error", "Read-only file system"];
+    disk_errors.iter().any(|error| reason.contains(error))
+        || steps.any(|planned| damages(&planned.step.action))
 }
 
 /// Whether `halt` is the end of a process that could open no file when it started. It has served

@@ -346,7 +346,13 @@ impl Operator {
                 self.call(node::<RestartWorker>(worker)).await?;
             }
             Step::Crash => crate::traffic::crash_task(cluster, name, self.rng()),
-            Step::Hang => cluster.process_log.hang(name),
+            Step::Hang => {
+                let state = crate::workers::newest(cluster);
+                cluster.process_log.hang(name, |id| {
+                    let task = state.fleet.view.tasks.get(&id);
+                    task.is_some_and(|task| task.state == service::State::Running)
+                });
+            }
             Step::FailPulls => {
                 let span = Duration::from_millis(rng.random_range(200..2_000));
                 cluster

@@ -4,9 +4,10 @@
 use crate::cluster::Cluster;
 use crate::env::net::PathState;
 use madsim::time::sleep;
-use scenarios::failure;
+use scenarios::{GrayFailure, failure};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use workloads::injected::FaultKind;
 use workloads::keys::clients::ETCD_PORT;
 use workloads::streams::client::PORT as KAFKA_PORT;
 
@@ -49,7 +50,11 @@ pub(crate) async fn check(cluster: Cluster) {
             });
             // A relay outlives its worker, but only that probes the callers.
             let is_unprobed = end.is_accepted && !cluster.is_worker_running(&end.host);
-            if seen.path != path || is_unprobed {
+            let is_hung = recorder.injected(|faults| {
+                let kind = FaultKind::Gray(GrayFailure::HungProxy);
+                faults.had(&end.host, &kind, (now, now))
+            });
+            if seen.path != path || is_unprobed || is_hung {
                 (seen.path, seen.since) = (path, now);
             }
             let age = now - seen.since;

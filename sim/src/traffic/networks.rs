@@ -134,12 +134,13 @@ pub(crate) fn check_changes(cluster: &Cluster, host: &str) {
     for service in fleet.view.services.values() {
         let spec = &service.current.spec;
         if !service.removing && spec.is_reachable() {
-            // A task that was given up early is a last resort until its worker is down.
-            let has_none = !fleet
-                .view
-                .tasks
-                .of_service(service.id)
-                .any(Task::is_available);
+            let is_usable = |task: &Task| {
+                let worker = task.worker.and_then(|id| fleet.view.workers.get(&id));
+                task.is_available() && worker.is_none_or(|worker| !worker.fitness.is_unreachable())
+            };
+            // A task that was given up early, or whose worker is unfit, is a last resort until
+            // that worker is down.
+            let has_none = !fleet.view.tasks.of_service(service.id).any(is_usable);
             let is_last_resort = |task: &Task| {
                 let worker = task.worker.and_then(|id| fleet.view.workers.get(&id));
                 has_none
@@ -155,7 +156,7 @@ pub(crate) fn check_changes(cluster: &Cluster, host: &str) {
             let tasks = tasks.filter(|task| {
                 let details = fleet.task_details.get(&task.id);
                 is_own(&spec.name)
-                    && (task.is_available() || is_last_resort(task))
+                    && (is_usable(task) || has_none && task.is_available() || is_last_resort(task))
                     && details.is_some_and(|details| !details.ports.is_empty())
             });
             expected.insert(service.id, BTreeSet::from_iter(tasks.map(|task| task.id)));

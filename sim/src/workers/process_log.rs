@@ -305,9 +305,12 @@ impl ProcessLog {
         }
     }
 
-    /// Makes all further health checks of the oldest process of `service` fail.
-    pub fn hang(&self, service: &str) {
-        let is_meant = |run: &TaskProcess| run.service == service && run.ended.is_none();
+    /// Makes all further health checks fail for the oldest process of `service` whose task
+    /// `is_running`. A task that is still starting may wait for its first success without a limit.
+    pub fn hang(&self, service: &str, is_running: impl Fn(TaskId) -> bool) {
+        let is_meant = |run: &TaskProcess| {
+            run.service == service && run.ended.is_none() && is_running(run.task)
+        };
         if let Some(place) = self.lock().iter().position(is_meant) {
             base::sync::lock(&self.launches)[place].is_hung = true;
         }

@@ -165,8 +165,11 @@ impl Run<'_> {
             spec["labels"] = json!({ "seaworthy.state": "none" });
             spec["command"] = json!(["sim", "ok"]);
             spec["update"]["monitor_ms"] = json!(100);
-            let spec = serde_json::from_value(spec).expect("the specification is valid");
-            if self.rng.random_bool(0.6) {
+            let spec: service::Spec =
+                serde_json::from_value(spec).expect("the specification is valid");
+            // Workers of version 0.2 do not report host paths.
+            let is_supported = spec.host_paths().is_empty() || !self.cluster.plan.two_versions;
+            if self.rng.random_bool(0.6) && is_supported {
                 workers::send_command(self.cluster, fleet::Command::ServiceCreate { spec }).await;
             }
         }

@@ -249,7 +249,14 @@ impl WorkerProcess {
             worker::start_with_mounter(env, config, knobs, executor, proxy, Some(mounter));
         let reason = match started.await {
             Ok(running) => self.run_until_exit(running).await,
-            Err(error) => format!("cannot start: {error}"),
+            Err(error) => {
+                let reason = format!("cannot start: {error}");
+                if self.cluster.plan.machines && reason.contains("cannot listen") {
+                    // After a failure, the next start tries again.
+                    hosts::follow_address(&self.cluster, &self.name).await.ok();
+                }
+                reason
+            }
         };
         recorder.log(&self.place(), Level::Story, format!("exited: {reason}"));
         recorder.state_changed(&self.place(), State::Down);
