@@ -253,7 +253,11 @@ impl WorkerProcess {
                 let reason = format!("cannot start: {error}");
                 if self.cluster.plan.machines && reason.contains("cannot listen") {
                     // After a failure, the next start tries again.
-                    hosts::follow_address(&self.cluster, &self.name).await.ok();
+                    tokio::select! {
+                        biased; // The restart that it requests sends the signal.
+                        _ = hosts::follow_address(&self.cluster, &self.name) => {}
+                        () = self.sigterm.notified() => {}
+                    }
                 }
                 reason
             }
