@@ -162,7 +162,7 @@ def test_a_slow_request_survives_a_planned_move(web, address):
     until("the machine has stopped", lambda: not first.is_running())
 
 
-def test_it_leaves_a_machine_whose_proxy_cannot_start_or_hangs(web):
+def test_it_survives_a_proxy_that_cannot_start_or_hangs(web):
     web.cli(f"floating-ip add {V4}")
     first = settled(web, V4)
     control = first.data / "worker/proxy.sock"
@@ -171,8 +171,8 @@ def test_it_leaves_a_machine_whose_proxy_cannot_start_or_hangs(web):
     second = settled(web, V4, unlike=first)
     web.cli("floating-ip ls", "its proxy is not running")
     send_signal(second, b"run-proxy", signal.SIGSTOP)
-    settled(web, V4, unlike=second)
-    send_signal(second, b"run-proxy", signal.SIGCONT)
+    assert not serves(V4)
+    settled(web, V4)  # Its worker replaces the proxy, or the address moves first.
 
 
 def test_a_hook_routes_it_and_a_failed_one_is_skipped(web):
