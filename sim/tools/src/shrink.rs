@@ -129,6 +129,8 @@ fn smaller_cluster(plan: &Plan, offer: Offer<'_>) {
         |plan| &mut plan.generated.webhooks,
         |plan| &mut plan.generated.floating_ip,
         |plan| &mut plan.generated.builtin,
+        |plan| &mut plan.generated.greedy,
+        |plan| &mut plan.generated.hostile,
         |plan| &mut plan.machines,
         |plan| &mut plan.auth,
         |plan| &mut plan.streams,

@@ -255,14 +255,12 @@ fn copy_build_results(root: &Path, dir: &Path, names: &[&str]) -> Result<()> {
         );
         if from.is_dir() && !to.exists() {
             std::fs::create_dir_all(&to)?;
-            for part in [".fingerprint", "build", "deps"] {
-                let copy = Command::new("cp")
-                    .arg("-a")
-                    .arg(from.join(part))
-                    .arg(&to)
-                    .status();
-                ensure!(copy?.success(), "cannot copy {}", from.display());
-            }
+            let copy = Command::new("cp")
+                .arg("-a")
+                .arg(from.join("build"))
+                .arg(&to)
+                .status();
+            ensure!(copy?.success(), "cannot copy {}", from.display());
         }
     }
     Ok(())
