@@ -8,8 +8,8 @@
 //! Reading order: `exchange`, one request, over `http` or `http2`; `caller` and `pool`, who send
 //! them; `programs`, what runs on a machine beside its worker, with `task`, `proxy_process`,
 //! `hang`, `bridge` and `forwarding`; [`authority`] and [`networks`], which check the tables of
-//! proxies; [`bugs`]. This file has what they share, the steps of scenarios, and the checks. `alone` and
-//! `tunnels` need no cluster. `application` is what the tasks of a rehearsal do.
+//! proxies; [`bugs`]. This file has what they share, the steps of scenarios, and the checks.
+//! `alone` and `tunnels` need no cluster. `application` is what the tasks of a rehearsal do.
 
 pub(crate) mod alone;
 mod application;

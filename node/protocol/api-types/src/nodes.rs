@@ -29,7 +29,8 @@ pub struct NodeInfo {
     /// Id, unique among nodes of the same role.
     pub id: u64,
     /// For a worker `ready`, `joining`, `shutting_down`, `unfit`, `unreachable` or `down`; for a
-    /// manager `leader`, `follower`, `candidate`, `learner`, `unreachable` or `unreachable_learner`.
+    /// manager `leader`, `follower`, `candidate`, `learner`, `unreachable` or
+    /// `unreachable_learner`.
     pub status: String,
     /// HTTP address, `host:port`.
     pub address: String,

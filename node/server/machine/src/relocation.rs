@@ -118,7 +118,8 @@ impl Setup<'_> {
 
     /// The address that the routes suggest. A private network may only be late, and the machine
     /// must not move to a public one meanwhile: so the operator's choice is never replaced, a
-    /// private address only by a private one, and another manager must be reachable if there is one.
+    /// private address only by a private one, and another manager must be reachable if there is
+    /// one.
     async fn routed_address(&self, record: &Record) -> Result<IpAddr, Error> {
         let message = format!("this machine no longer has the address {}", record.address);
         let mut hint =

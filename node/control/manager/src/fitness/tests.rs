@@ -1,3 +1,5 @@
+//! Verdicts on machines, from reports of their probes.
+
 use super::*;
 use base::records::EntryContext;
 use base::types::Term;

@@ -1,7 +1,8 @@
 //! When the unanswered attempts of a probe amount to a fault, and to which. Pure.
 //!
 //! Attempts overlap, and any one that completes passes the probe. So packet loss or a slow path
-//! fails no probe. They are counted, not timed: a deadline would blame the target for a local stall.
+//! fails no probe. They are counted, not timed: a deadline would blame the target for a local
+//! stall.
 
 use cluster_types::fitness::MachineFault;
 use std::time::Duration;
