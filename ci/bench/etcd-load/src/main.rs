@@ -30,6 +30,10 @@ use anyhow::Context;
 use clap::{Parser, ValueEnum};
 use std::time::Duration;
 
+// It only unifies features, and cargo warns about a dependency that no code names.
+#[cfg(test)]
+use test_deps as _;
+
 /// Timeout of one call, seconds. It is longer than etcd's own limit of about seven.
 pub(crate) const CALL_SECONDS_MAX: u64 = 10;
 
