@@ -6,7 +6,7 @@ use futures::TryStreamExt;
 use rand::RngExt;
 use rt::net::BoxFuture;
 use rt::storage::Storage;
-use rt::storage::{Content, Error, Object, StorageDriver};
+use rt::storage::{Content, Error, NestedObject, Object, StorageDriver};
 use scenarios::{Failure, failure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -20,6 +20,9 @@ pub(crate) struct MemoryStorage(Arc<Mutex<Objects>>);
 
 struct Objects {
     by_name: BTreeMap<String, Bytes>,
+    /// The storage's clock: it advances by a millisecond with each write.
+    now_ms: u64,
+    modified_ms: BTreeMap<String, u64>,
     deleted: BTreeSet<String>,
     /// The original contents of corrupt objects.
     intact: BTreeMap<String, Bytes>,
@@ -41,6 +44,8 @@ impl MemoryStorage {
         let by_name = BTreeMap::new();
         MemoryStorage(Arc::new(Mutex::new(Objects {
             by_name,
+            now_ms: 0,
+            modified_ms: BTreeMap::new(),
             rng,
             deleted: BTreeSet::new(),
             intact: BTreeMap::new(),
@@ -221,6 +226,8 @@ impl StorageDriver for MemoryStorage {
                 if name.ends_with(".records") && std::mem::take(&mut objects.fails_next_cut) {
                     return Err(Error::Failed("500 Internal Server Error".to_owned()));
                 }
+                objects.now_ms += 1;
+                objects.modified_ms.insert(name.clone(), objects.now_ms);
                 objects.by_name.insert(name, parts.concat().into());
                 Ok(())
             });
@@ -239,9 +246,25 @@ impl StorageDriver for MemoryStorage {
 
     fn list(&self) -> BoxFuture<'static, Result<Vec<Object>, Error>> {
         self.call(|objects| {
-            let listed = objects.by_name.iter().map(|(name, bytes)| Object {
+            let all = objects.by_name.iter();
+            let outermost = all.filter(|(name, _)| !name.contains('/'));
+            let listed = outermost.map(|(name, bytes)| Object {
                 name: name.clone(),
                 bytes: bytes.len() as u64,
+            });
+            Ok(listed.collect())
+        })
+    }
+
+    fn list_under(&self, dir: &str) -> BoxFuture<'static, Result<Vec<NestedObject>, Error>> {
+        let prefix = format!("{dir}/");
+        self.call(move |objects| {
+            let all = objects.by_name.iter();
+            let nested = all.filter(|(name, _)| name.starts_with(&prefix));
+            let listed = nested.map(|(name, bytes)| NestedObject {
+                name: name.clone(),
+                bytes: bytes.len() as u64,
+                modified_ms: objects.modified_ms[name],
             });
             Ok(listed.collect())
         })

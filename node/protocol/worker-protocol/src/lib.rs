@@ -5,7 +5,8 @@
 //! leader. Any manager answers requests for assignments from the state that it has applied.
 //!
 //! Reading order: [`Call`] and [`Reply`], here; [`assignment`], what a worker must run; [`report`],
-//! what it tells managers; [`volume`], how managers reach the files of volumes.
+//! what it tells managers; [`volume`], how managers reach the files of volumes;
+//! [`segments`], how backups read only what has changed in them.
 //! [`preparation`] is what a worker gets ready in advance.
 //! [`floating_ip`] is an address that moves. [`probe`] is how machines judge each other.
 //! [`config`] is how a worker is started.
@@ -20,6 +21,7 @@ pub mod image_upload;
 pub mod preparation;
 pub mod probe;
 pub mod report;
+pub mod segments;
 pub mod volume;
 
 use crate::assignment::{Assignments, SealedSecret};

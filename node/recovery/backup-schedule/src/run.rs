@@ -64,6 +64,7 @@ async fn create(
     let location = schedule.storage.clone();
     let repository = Repository {
         storage: storage::open_checked(&job, &location, &variables).await?,
+        keys: Default::default(),
         temp_parent: job.setup.temp_dir.display().to_string(),
         env: job.setup.env.clone(),
     };

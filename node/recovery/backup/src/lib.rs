@@ -20,6 +20,7 @@ pub mod archive;
 pub mod fetched;
 pub mod file;
 pub mod images;
+pub mod keys;
 pub mod log;
 pub mod manifest;
 pub mod private_dir;

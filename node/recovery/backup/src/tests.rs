@@ -19,7 +19,7 @@ use bytes::Bytes;
 use cluster_types::backup::DATA_KEY;
 use futures::TryStreamExt;
 use rt::net::BoxFuture;
-use rt::storage::{Content, Error as StorageError, Object, Storage, StorageDriver};
+use rt::storage::{Content, Error as StorageError, NestedObject, Object, Storage, StorageDriver};
 use rt::{IoThread, Rngs, real};
 use secrets::recovery::RecoveryKey;
 use secrets::seal::{DataKey, SealContext, seal_for};
@@ -73,6 +73,10 @@ impl StorageDriver for InMemory {
         });
         let listed = listed.collect();
         Box::pin(async { Ok(listed) })
+    }
+
+    fn list_under(&self, _: &str) -> BoxFuture<'static, Result<Vec<NestedObject>, StorageError>> {
+        Box::pin(async { Ok(Vec::new()) }) // These tests have no volumes.
     }
 
     fn delete(&self, name: &str) -> BoxFuture<'static, Result<(), StorageError>> {
@@ -343,6 +347,13 @@ async fn storage_that_changes_the_bytes_is_found_when_the_backup_is_made() {
 
         fn list(&self) -> BoxFuture<'static, Result<Vec<Object>, StorageError>> {
             self.0.list()
+        }
+
+        fn list_under(
+            &self,
+            dir: &str,
+        ) -> BoxFuture<'static, Result<Vec<NestedObject>, StorageError>> {
+            self.0.list_under(dir)
         }
 
         fn delete(&self, name: &str) -> BoxFuture<'static, Result<(), StorageError>> {

@@ -10,13 +10,13 @@ mod unfinished;
 pub use remote::open_remote;
 
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig, WriteMultipart};
 use rt::net::BoxFuture;
-use rt::storage::{Content, Error, Object, Storage, StorageDriver};
+use rt::storage::{Content, Error, NestedObject, Object, Storage, StorageDriver};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
@@ -216,11 +216,30 @@ impl Opened {
         });
         Ok(objects.collect())
     }
+
+    async fn list_under(self, dir: String) -> Result<Vec<NestedObject>, Error> {
+        let prefix = self.path(&dir)?;
+        let listing = self.store.list(Some(&prefix)).try_collect::<Vec<_>>();
+        let found = listing.await.map_err(|error| failed(&dir, &error))?;
+
+        let objects = found.into_iter().filter_map(|object| {
+            let rest = object.location.as_ref().strip_prefix(prefix.as_ref())?;
+            Some(NestedObject {
+                name: format!("{dir}{rest}"),
+                bytes: object.size,
+                modified_ms: object.last_modified.timestamp_millis().try_into().ok()?,
+            })
+        });
+        Ok(objects.collect())
+    }
 }
 
 fn failed(name: &str, error: &object_store::Error) -> Error {
     match error {
         object_store::Error::NotFound { .. } => Error::NotFound(name.to_owned()),
+        object_store::Error::PermissionDenied { .. } => {
+            Error::Denied(format!("storage: {name}: {error}"))
+        }
         error => Error::Failed(format!("storage: {name}: {error}")),
     }
 }
@@ -241,6 +260,10 @@ impl StorageDriver for Opened {
 
     fn list(&self) -> BoxFuture<'static, Result<Vec<Object>, Error>> {
         Box::pin(self.clone().list())
+    }
+
+    fn list_under(&self, dir: &str) -> BoxFuture<'static, Result<Vec<NestedObject>, Error>> {
+        Box::pin(self.clone().list_under(dir.to_owned()))
     }
 
     fn delete(&self, name: &str) -> BoxFuture<'static, Result<(), Error>> {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use rt::net::BoxFuture;
 use rt::storage::Storage;
-use rt::storage::{Content, Error, Object, StorageDriver};
+use rt::storage::{Content, Error, NestedObject, Object, StorageDriver};
 use rt::{TaskGroup, real};
 use server::Running;
 use std::collections::BTreeMap;
@@ -58,6 +58,10 @@ impl StorageDriver for Memory {
             bytes: bytes.len() as u64,
         });
         Box::pin(ready(Ok(objects.collect())))
+    }
+
+    fn list_under(&self, _: &str) -> BoxFuture<'static, Result<Vec<NestedObject>, Error>> {
+        Box::pin(async { Ok(Vec::new()) }) // These tests have no volumes.
     }
 
     fn delete(&self, name: &str) -> BoxFuture<'static, Result<(), Error>> {

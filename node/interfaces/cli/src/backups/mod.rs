@@ -294,6 +294,7 @@ pub(crate) fn open(
     let location = location(place.storage.as_ref(), context)?;
     Ok(Repository {
         storage: context.storage(location, writes)?,
+        keys: Default::default(),
         temp_parent: temp_parent(place, context).to_owned(),
         env: context.env.clone(),
     })

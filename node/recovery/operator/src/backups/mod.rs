@@ -23,6 +23,7 @@ use api_types::operations::{
 use api_types::params::{FROM_OFFSET, SNAPSHOT_INDEX, SNAPSHOT_TERM};
 use backup::Manifest;
 use backup::archive::{order_last, remove_old, remove_superseded, store};
+use backup::keys::Keyring;
 use backup::private_dir::PrivateDir;
 use backup::removal::find_missing;
 use base64::Engine;
@@ -51,6 +52,7 @@ const OLD_CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A storage of backups, and the place for local copies of them.
 pub struct Repository {
     pub storage: Storage,
+    pub keys: Keyring,
     /// The directory in which temporary directories are created.
     pub temp_parent: String,
     pub env: Env,
