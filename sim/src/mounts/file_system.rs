@@ -10,6 +10,7 @@
     reason = "the simulated kernel, which is no part of a node"
 )]
 
+use block::protocol::READ_BLOCKS_MAX;
 use device::Device;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
+use storage::control::read_blocks;
 use worker::files::volumes::FILES;
 use workloads::stacks::volumes::Files;
 use xxhash_rust::xxh3::xxh3_64;
@@ -72,6 +74,23 @@ impl FileSystem {
         let superblock = device.read(0, BLOCK_BYTES).await?;
         let log = device.read(LOG_OFFSET, log_bytes(&superblock)).await?;
         Ok(Self::parse(&superblock, log.to_vec()))
+    }
+
+    /// The same for a snapshot in the storage process.
+    pub(super) async fn read_snapshot(
+        control: &mut rt::Stream,
+        id: u64,
+    ) -> Result<Option<Self>, base::error::Error> {
+        let superblock = read_blocks(control, id, 0..1).await?;
+        let (mut log, len) = (Vec::new(), log_bytes(&superblock));
+        while log.len() < len {
+            let first = (LOG_OFFSET + log.len() as u64) / BLOCK_BYTES as u64;
+            let blocks = (len - log.len()).div_ceil(BLOCK_BYTES) as u64;
+            let end = first + blocks.min(READ_BLOCKS_MAX);
+            log.extend_from_slice(&read_blocks(control, id, first..end).await?);
+        }
+        log.truncate(len);
+        Ok(Self::parse(&superblock, log))
     }
 
     /// The same for a plain image. The file of a replica ends with its last block that is not zero.

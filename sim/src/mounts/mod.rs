@@ -30,7 +30,7 @@ use base::types::TaskId;
 use device_process::DeviceProcess;
 use file_system::{FileSystem, PageCache};
 use futures::future::join_all;
-use mounter::{Device, DeviceConfig, DeviceState, Outcome};
+use mounter::{Device, DeviceConfig, DeviceState, Outcome, SnapshotId};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use rt::net::BoxFuture;
@@ -206,9 +206,9 @@ impl Host {
         PageCache::mount(&self.name, number, dir, source)
     }
 
-    fn mount_image_now(&self, image: &Path, dir: PathBuf) -> io::Result<()> {
-        let Some(source) = FileSystem::read_image(image)? else {
-            let failure = failure!(VolumeData, "export_differs: {image:?} has no file system");
+    fn mount_found(&self, source: Option<FileSystem>, dir: PathBuf) -> io::Result<()> {
+        let Some(source) = source else {
+            let failure = failure!(VolumeData, "export_differs: {dir:?} has no file system");
             self.cluster.recorder.fail(failure);
             return Err(io::ErrorKind::InvalidData.into());
         };
@@ -270,8 +270,21 @@ impl mounter::Host for Host {
     fn mount_image(&self, image: PathBuf, dir: PathBuf) -> Outcome<()> {
         let this = self.clone();
         Box::pin(async move {
-            this.mount_image_now(&image, dir)
-                .map_err(|error| error.to_string())
+            let mounted =
+                FileSystem::read_image(&image).and_then(|found| this.mount_found(found, dir));
+            mounted.map_err(|error| error.to_string())
+        })
+    }
+
+    /// Unlike the kernel, this reads all blocks at once.
+    fn mount_snapshot(&self, snapshot: SnapshotId, dir: PathBuf) -> Outcome<()> {
+        let this = self.clone();
+        Box::pin(async move {
+            let connected = this.net.connect(CONTROL_ADDRESS).await;
+            let mut control = connected.map_err(|error| error.to_string())?;
+            let found = FileSystem::read_snapshot(&mut control, snapshot.id).await;
+            let mounted = this.mount_found(found.map_err(|error| error.message)?, dir);
+            mounted.map_err(|error| error.to_string())
         })
     }
 

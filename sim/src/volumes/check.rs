@@ -159,7 +159,7 @@ pub(super) fn recovered_image(
 }
 
 /// The regions of a plain image, one after the other.
-pub(super) fn read_regions(shared: &Shared, path: &Path) -> io::Result<Vec<u8>> {
+fn read_regions(shared: &Shared, path: &Path) -> io::Result<Vec<u8>> {
     let regions = read_at(path, &shared.regions);
     simdisk::clear_debt();
     regions

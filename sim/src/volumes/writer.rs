@@ -1,6 +1,6 @@
 //! The workload of one device: it checks the image that it finds, then writes and reads at once.
 
-use super::check::{Model, read_regions};
+use super::check::Model;
 use super::machine::{CONTROL_PORT, DEVICE_PORT, address};
 use super::slow_net::SlowNet;
 use super::{BLOCK, REGION_BLOCKS, Shared, group_id, host_name};
@@ -20,6 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use storage::control::{read_blocks, take_snapshots};
 use workloads::blocks::{self, BLOCK_BYTES, Mark, Stamp};
 use workloads::salt::Salted;
 use workloads::sampling::whole_number;
@@ -336,7 +337,7 @@ impl Mount {
             sleep(self.draw_pause(&mut rng)).await;
             let (first, blocks) = self.draw_range(&mut rng);
             if rng.random_bool(self.shared.settings.image_copies) {
-                self.check_copy().await?;
+                self.check_copy(&mut rng).await?;
             } else {
                 self.read(first, blocks).await?;
             }
@@ -360,9 +361,9 @@ impl Mount {
     }
 
     /// A copy for a backup is the volume at one moment, and has all that was flushed before.
-    async fn check_copy(&self) -> Result<(), End> {
+    async fn check_copy(&self, rng: &mut Salted) -> Result<(), End> {
         let mark = *lock(&self.flushed);
-        let copy = self.copy_image().await;
+        let copy = self.copy_image(rng).await;
         let is_durable = self.model(|model| !model.may_lose_writes);
         // Without the lease, it may have the writes of a successor.
         let Some(image) = copy.filter(|_| is_durable && self.has_lease()) else {
@@ -376,13 +377,19 @@ impl Mount {
         self.judge(|history| history.copied(mark, regions))
     }
 
-    async fn copy_image(&self) -> Option<Vec<u8>> {
+    /// Reads a snapshot slowly, so that writes overtake the reader.
+    async fn copy_image(&self, rng: &mut Salted) -> Option<Vec<u8>> {
         let (control, groups) = (address(self.machine, CONTROL_PORT), [group_id(self.volume)]);
         let mut stream = self.env.net.connect(&control).await.ok()?;
-        let files = storage::control::copy_images(&mut stream, &groups)
-            .await
-            .ok()?;
-        read_regions(&self.shared, files.first()?).ok()
+        let snapshot = take_snapshots(&mut stream, &groups).await.ok()?[0];
+
+        let mut image = Vec::new();
+        for first in &self.shared.regions {
+            sleep(self.draw_pause(rng)).await;
+            let reading = read_blocks(&mut stream, snapshot.id, *first..first + REGION_BLOCKS);
+            image.extend_from_slice(&reading.await.ok()?);
+        }
+        Some(image)
     }
 
     /// The first block and the number of blocks.

@@ -5,17 +5,18 @@
 //! of the storage process.
 
 use base::types::GroupId;
+use bytes::Bytes;
 use cluster_types::storage::{DesiredState, StorageReport};
 use rt::net::BoxFuture;
 use rt::{Clock, Env, Stream};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-pub use worker::mounts::{Device, DeviceConfig, DeviceState, Host, Mounter, Outcome};
+pub use worker::mounts::{Device, DeviceConfig, DeviceState, Host, Mounter, Outcome, SnapshotId};
+use worker_protocol::segments;
 
-/// An election, or a replica that is catching up, fails a copy only briefly.
-const COPY_ATTEMPTS: u32 = 3;
-const COPY_RETRY: Duration = Duration::from_secs(1);
+/// An election, or a replica that is catching up, fails a snapshot only briefly.
+const SNAPSHOT_ATTEMPTS: u32 = 3;
+const SNAPSHOT_RETRY: Duration = Duration::from_secs(1);
 
 pub fn new(env: &Env, host: Arc<dyn Host>) -> Arc<dyn Mounter> {
     Arc::new(StorageClient {
@@ -57,21 +58,38 @@ impl Mounter for StorageClient {
         })
     }
 
-    fn copy_images<'a>(
+    fn take_snapshots<'a>(
         &self,
         control: &'a mut Stream,
         groups: &'a [GroupId],
-    ) -> BoxFuture<'a, Result<Vec<PathBuf>, String>> {
+    ) -> BoxFuture<'a, Result<Vec<SnapshotId>, String>> {
         let clock = self.clock.clone();
         Box::pin(async move {
-            for _ in 1..COPY_ATTEMPTS {
-                if let Ok(images) = storage::control::copy_images(control, groups).await {
-                    return Ok(images);
+            let mut taken = storage::control::take_snapshots(control, groups).await;
+            for _ in 1..SNAPSHOT_ATTEMPTS {
+                if taken.is_err() {
+                    clock.sleep(SNAPSHOT_RETRY).await;
+                    taken = storage::control::take_snapshots(control, groups).await;
                 }
-                clock.sleep(COPY_RETRY).await;
             }
-            let copied = storage::control::copy_images(control, groups).await;
-            copied.map_err(|error| error.message)
+
+            let snapshots = taken.map_err(|error| error.message)?.into_iter();
+            Ok(Vec::from_iter(snapshots.map(|snapshot| SnapshotId {
+                id: snapshot.id,
+                size_bytes: snapshot.size_bytes,
+            })))
+        })
+    }
+
+    fn read_segments<'a>(
+        &self,
+        control: &'a mut Stream,
+        snapshot: SnapshotId,
+        request: &'a segments::Request,
+    ) -> BoxFuture<'a, Result<Bytes, String>> {
+        Box::pin(async move {
+            let response = storage::control::read_segments(control, snapshot.id, request).await;
+            response.map_err(|error| error.message)
         })
     }
 }

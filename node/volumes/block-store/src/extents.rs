@@ -5,8 +5,10 @@
 
 use crate::Error;
 use crate::image::{BlockSum, Image, UNKNOWN, ZERO, checksum};
+use crate::snapshot::UsedExtent;
 use block::BLOCK_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::ops::{Range, RangeInclusive};
 
 /// The checksums of an extent fill one block, so an extent has 2 MiB.
@@ -138,7 +140,7 @@ impl Page {
         self.sums.shrink_to_fit();
     }
 
-    fn to_block(&self) -> Vec<u8> {
+    pub(crate) fn to_block(&self) -> Vec<u8> {
         let mut block = vec![0; BLOCK_BYTES];
         for (bytes, sum) in block.as_chunks_mut::<8>().0.iter_mut().zip(&self.sums) {
             *bytes = sum.to_le_bytes();
@@ -214,6 +216,33 @@ impl Extents {
             self.report_corrupt(number, extent.used_blocks as usize);
         }
         Ok(page)
+    }
+
+    /// The extents that have data, each with the digest of its page.
+    pub(crate) fn list_used(&mut self, image: &Image) -> Vec<UsedExtent> {
+        let mut listed = Vec::with_capacity(self.table.extents.len());
+        // The digest in the table is outdated for a dirty page, and may cover lost checksums.
+        let mut unsure = Vec::new();
+        for (&number, extent) in &self.table.extents {
+            if extent.used_blocks == 0 {
+                continue;
+            }
+            if extent.lost_at > 0 || self.dirty.contains_key(&number) {
+                unsure.push(listed.len());
+            }
+            listed.push(UsedExtent {
+                number,
+                fingerprint: NonZeroU64::new(extent.digest),
+            });
+        }
+
+        for position in unsure {
+            let extent = &mut listed[position];
+            let page = self.page(extent.number, image).ok();
+            let page = page.filter(|page| !page.sums.contains(&UNKNOWN));
+            extent.fingerprint = page.and_then(|page| NonZeroU64::new(checksum(&page.to_block())));
+        }
+        listed
     }
 
     /// Replaces a page, after its blocks were written. Call [`Extents::make_room`] before both.

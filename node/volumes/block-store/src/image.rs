@@ -145,13 +145,17 @@ impl Image {
 
     /// Zeroes blocks, and frees their space if the file system can.
     pub(crate) fn clear(&mut self, first: u64, blocks: u64) -> io::Result<()> {
-        let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        match rustix::fs::fallocate(&self.file, punch, bytes_of(first), bytes_of(blocks)) {
+        match self.punch(first, blocks) {
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
                 (first..first + blocks).try_for_each(|block| self.write(block, &[0; BLOCK_BYTES]))
             }
             result => result.map_err(io::Error::from),
         }
+    }
+
+    pub(crate) fn punch(&self, first: u64, blocks: u64) -> Result<(), Errno> {
+        let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        rustix::fs::fallocate(&self.file, punch, bytes_of(first), bytes_of(blocks))
     }
 
     /// Starts the write-back of dirty pages, and drops clean ones from the page cache. The file

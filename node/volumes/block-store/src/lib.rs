@@ -12,7 +12,7 @@
 //!
 //! Reading order: `image`, the blocks; `extents`, their checksums; `checkpoint`; `volume`, which
 //! keeps these in step; `machine`, the state machine of the Raft group; [`peer`], the messages of
-//! `resync` and `repair`; `copy`, the image at one moment; `offline`.
+//! `resync` and `repair`; `snapshot`, the volume at one moment, and its `spill`; `offline`.
 //!
 //! Everything here blocks on the disk. The crate `storage` has the tasks and the network.
 #![expect(
@@ -22,7 +22,6 @@
 )]
 
 mod checkpoint;
-mod copy;
 mod extents;
 mod image;
 mod machine;
@@ -30,15 +29,17 @@ mod offline;
 pub mod peer;
 mod repair;
 mod resync;
+mod snapshot;
+mod spill;
 #[cfg(test)]
 mod tests;
 mod volume;
 
 pub use checkpoint::Frozen;
-pub use copy::{CopyStep, ImageCopy};
 pub use machine::{Machine, Setup, Status};
 pub use offline::{Recovered, StoredReplica, recover};
 pub use resync::{Pass, Progress};
+pub use snapshot::{CHUNK_BLOCKS, Chunk, Snapshot, SnapshotError, UsedExtent};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

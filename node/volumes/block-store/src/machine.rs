@@ -192,7 +192,7 @@ impl Machine {
         });
     }
 
-    fn dir(&self) -> PathBuf {
+    pub(crate) fn dir(&self) -> PathBuf {
         self.setup.group_dir.join(DIR)
     }
 

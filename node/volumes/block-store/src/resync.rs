@@ -171,7 +171,9 @@ fn update(volume: &mut Volume, mut present: Page, data: ExtentData) -> Result<()
     }
     page.complete_from(&old);
     volume.extents.make_room()?;
-    volume.copies.abort("the replica needs a resync");
+    volume
+        .snapshots
+        .abort("the replica has fallen behind: try again");
     // This needs no sync of its own: until the next checkpoint the blocks fail their checksums.
     let table = &mut volume.extents.table;
     table.exact_from = table.exact_from.max(page.version);

@@ -1,9 +1,9 @@
 //! The blocks of a replica together with their checksums.
 
 use crate::Error;
-use crate::copy::Copies;
 use crate::extents::{Extents, Page, Table, extents_of, within};
 use crate::image::{BlockSum, Image, Verified, ZERO, bytes_of, part, runs, sums_of};
+use crate::snapshot::Snapshots;
 use block::{Change, ReadError};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ pub(crate) const DIR: &str = "volume";
 pub(crate) struct Volume {
     pub(crate) image: Image,
     pub(crate) extents: Extents,
-    pub(crate) copies: Copies,
+    pub(crate) snapshots: Snapshots,
 }
 
 impl Volume {
@@ -27,7 +27,7 @@ impl Volume {
         Ok(Volume {
             image: Image::open(&dir.join("image"), options)?,
             extents: Extents::new(table, Image::open(&dir.join("checksums"), options)?),
-            copies: Copies::default(),
+            snapshots: Snapshots::default(),
         })
     }
 
@@ -85,7 +85,7 @@ impl Volume {
                     Entry::Vacant(vacant) => vacant.insert(self.page(number)?),
                 };
                 let blocks = within(number, &change.range());
-                self.copies.preserve(&self.image, page, &blocks);
+                self.snapshots.preserve(&self.image, page, &blocks);
                 let change = part(change, blocks.start, blocks.end - blocks.start);
                 (self.write_blocks(page, &change)).map_err(Error::retry("write to the image"))?;
                 page.version = index;

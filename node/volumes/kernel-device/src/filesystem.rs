@@ -100,8 +100,15 @@ mount -n -t ext4 -o loop,nodev,nosuid,noexec,noatime,noinit_itable "$2" "$1""#;
     run(&["loop=$2", RECOVER, script].join("\n"), &[dir, image]).await
 }
 
+/// The same for an image that FUSE serves. Even this mount writes, to replay the journal.
+pub(crate) async fn mount_read_only(image: &Path, dir: &Path) -> io::Result<()> {
+    let script = r#"mkdir -p "$1"
+mount -n -t ext4 -o ro,nodev,nosuid,noexec "$loop" "$1""#;
+    run(&[ATTACH, RECOVER, script].join("\n"), &[dir, image]).await
+}
+
 /// Detaches whatever is mounted at `path`, and removes the mount point.
-pub async fn unmount(path: &Path) -> io::Result<()> {
+pub(crate) async fn unmount(path: &Path) -> io::Result<()> {
     // After a reboot nothing is mounted. Otherwise these fail, without touching the mount.
     match std::fs::remove_dir(path).or_else(|_| std::fs::remove_file(path)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => run(UNMOUNT, &[path]).await,

@@ -26,6 +26,15 @@ const REQUESTS_MAX: u16 = 16;
 /// Each `mount -o loop` on the machine reads them, and must not depend on this process.
 const ATTRIBUTES_TTL: Duration = Duration::from_secs(1 << 30);
 
+/// What the file contains: a volume, or a snapshot of one.
+pub(crate) trait Disk: Clone + Send + Sync + 'static {
+    fn size_bytes(&self) -> u64;
+    fn read(&self, offset: u64, len: usize) -> impl Future<Output = Result<Bytes, Errno>> + Send;
+    fn write(&self, offset: u64, data: Bytes) -> impl Future<Output = Result<(), Errno>> + Send;
+    fn discard(&self, offset: u64, len: u64) -> impl Future<Output = Result<(), Errno>> + Send;
+    fn flush(&self) -> impl Future<Output = Result<(), Errno>> + Send;
+}
+
 pub(crate) struct Server {
     pub(crate) has_flushed: Arc<AtomicBool>,
     /// Closed when the kernel has released or aborted the connection.
@@ -33,7 +42,7 @@ pub(crate) struct Server {
 }
 
 /// Mounts `device` at the file `path`, and serves it until this process exits.
-pub(crate) fn serve(device: Device, path: &Path) -> io::Result<Server> {
+pub(crate) fn serve(device: impl Disk, path: &Path) -> io::Result<Server> {
     fs::write(path, "")?;
     let has_flushed = Arc::<AtomicBool>::default();
     let image = Image {
@@ -55,13 +64,13 @@ pub(crate) fn serve(device: Device, path: &Path) -> io::Result<Server> {
     Ok(Server { has_flushed, ended })
 }
 
-struct Image {
-    device: Device,
+struct Image<D> {
+    device: D,
     runtime: Handle,
     has_flushed: Arc<AtomicBool>,
 }
 
-impl Filesystem for Image {
+impl<D: Disk> Filesystem for Image<D> {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         config
             .set_max_write(REQUEST_BYTES_MAX)
@@ -125,7 +134,7 @@ impl Filesystem for Image {
         self.runtime.spawn(async move {
             match device.read(offset, len as usize).await {
                 Ok(data) => reply.data(&data),
-                Err(error) => reply.error(errno(error).await),
+                Err(errno) => reply.error(errno),
             }
         });
     }
@@ -147,7 +156,7 @@ impl Filesystem for Image {
             let len = data.len() as u32;
             match device.write(offset, data).await {
                 Ok(()) => reply.written(len),
-                Err(error) => reply.error(errno(error).await),
+                Err(errno) => reply.error(errno),
             }
         });
     }
@@ -157,7 +166,7 @@ impl Filesystem for Image {
         self.has_flushed.store(true, Ordering::SeqCst);
         let device = self.device.clone();
         self.runtime
-            .spawn(async move { respond(device.flush().await, reply).await });
+            .spawn(async move { respond(device.flush().await, reply) });
     }
 
     /// Despite its name, this only announces a `close`.
@@ -182,23 +191,48 @@ impl Filesystem for Image {
         }
         let device = self.device.clone();
         self.runtime
-            .spawn(async move { respond(device.discard(offset, len).await, reply).await });
+            .spawn(async move { respond(device.discard(offset, len).await, reply) });
     }
 }
 
-async fn respond(result: Result<(), Error>, reply: ReplyEmpty) {
+fn respond(result: Result<(), Errno>, reply: ReplyEmpty) {
     match result {
         Ok(()) => reply.ok(),
-        Err(error) => reply.error(errno(error).await),
+        Err(errno) => reply.error(errno),
+    }
+}
+
+impl Disk for Device {
+    fn size_bytes(&self) -> u64 {
+        Device::size_bytes(self)
+    }
+
+    async fn read(&self, offset: u64, len: usize) -> Result<Bytes, Errno> {
+        with_errno(Device::read(self, offset, len).await).await
+    }
+
+    async fn write(&self, offset: u64, data: Bytes) -> Result<(), Errno> {
+        with_errno(Device::write(self, offset, data).await).await
+    }
+
+    async fn discard(&self, offset: u64, len: u64) -> Result<(), Errno> {
+        with_errno(Device::discard(self, offset, len).await).await
+    }
+
+    async fn flush(&self) -> Result<(), Errno> {
+        with_errno(Device::flush(self).await).await
     }
 }
 
 /// If the device has ended, the request waits for the exit of this process. The tasks are killed
 /// before that, so they see a power cut, and cannot draw conclusions from an I/O error.
-async fn errno(error: Error) -> Errno {
-    if !matches!(error, Error::Corrupt | Error::OutOfRange) {
-        std::future::pending::<()>().await;
+async fn with_errno<T>(result: Result<T, Error>) -> Result<T, Errno> {
+    match result {
+        Ok(output) => Ok(output),
+        Err(error @ (Error::Corrupt | Error::OutOfRange)) => {
+            tracing::error!(%error, "I/O error on a replicated volume");
+            Err(Errno::EIO)
+        }
+        Err(_) => std::future::pending().await,
     }
-    tracing::error!(%error, "I/O error on a replicated volume");
-    Errno::EIO
 }

@@ -118,7 +118,7 @@ impl DeviceHandle {
     }
 }
 
-async fn clean_up(paths: &Paths) -> io::Result<()> {
+pub(crate) async fn clean_up(paths: &Paths) -> io::Result<()> {
     if !paths.runtime.try_exists()? {
         return Ok(());
     }

@@ -10,7 +10,8 @@
 //! I/O. No process ever takes a mount over, because it would lack the unflushed writes.
 //!
 //! Reading order: `process`, the device process; `fuse`; `filesystem`; `guard`, its companion;
-//! `protocol`, `handle` and `space`, the worker's side; `daemon`, how processes are found again.
+//! `protocol`, `handle` and `space`, the worker's side; `daemon`, how processes are found again;
+//! `export`, the process that mounts a snapshot.
 //!
 //! The simulator does not link this crate. `ci/real/power-cuts` tests it.
 #![expect(
@@ -20,6 +21,7 @@
 )]
 
 mod daemon;
+mod export;
 mod filesystem;
 mod fuse;
 mod guard;
@@ -29,7 +31,8 @@ mod protocol;
 mod space;
 
 pub use daemon::{Daemon, DaemonLock, prepare_process};
-pub use filesystem::{missing_prerequisite, mount_image, unmount};
+pub use export::{ExportOptions, RUN_EXPORT, mount_export, run_export, unmount_export};
+pub use filesystem::{missing_prerequisite, mount_image};
 pub use guard::{RUN_GUARD, run_guard};
 pub use handle::DeviceHandle;
 pub use process::{RUN_DEVICE, run_device};

@@ -285,7 +285,7 @@ async fn mount(device: &Device, paths: &Paths) -> io::Result<fuse::Server> {
 /// The kernel does that before it releases the files of that process, so this one would wait for
 /// itself for ever. An open descriptor defers the unmount until `/dev/fuse` is closed. Closing it
 /// earlier is safe only while the guard holds the mount, too.
-fn pin_mount(paths: &Paths) -> io::Result<ManuallyDrop<OwnedFd>> {
+pub(crate) fn pin_mount(paths: &Paths) -> io::Result<ManuallyDrop<OwnedFd>> {
     let pin = rustix::fs::open(&paths.mount, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     Ok(ManuallyDrop::new(pin))
 }

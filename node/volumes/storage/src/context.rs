@@ -1,6 +1,7 @@
 //! What the tasks of a storage process share.
 
 use crate::devices::Devices;
+use crate::snapshots::Snapshots;
 use crate::space::Space;
 use base::knobs::Knobs;
 use base::sync::lock;
@@ -13,7 +14,7 @@ use raft::eraftpb::Message;
 use rt::{Env, Instant, IoThread, TaskGroup};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::{mpsc, watch};
 use transport::Transport;
@@ -35,12 +36,12 @@ pub(crate) struct Context {
     pub space_thread: IoThread,
     /// For the reads of devices and peers.
     pub read_thread: IoThread,
-    /// For resyncs, the scrub and copies of images.
+    /// For resyncs, the scrub and snapshots.
     pub copy_thread: IoThread,
     /// The replicas share the rate of the scrub, and that of the copies from each peer.
     pub scrub_turn: tokio::sync::Mutex<()>,
     pub fetch_turns: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<()>>>>,
-    pub copies_begun: AtomicU64,
+    pub snapshots: Snapshots,
     /// The last desired state from the worker.
     pub received: watch::Sender<Option<DesiredState>>,
     /// The desired state in effect.
@@ -134,7 +135,7 @@ impl Context {
             copy_thread: shared.env.io_threads.open("volume copies"),
             scrub_turn: tokio::sync::Mutex::default(),
             fetch_turns: Mutex::default(),
-            copies_begun: AtomicU64::new(0),
+            snapshots: Snapshots::default(),
             received: watch::Sender::default(),
             desired: watch::Sender::default(),
             report: watch::Sender::new(StorageReport {

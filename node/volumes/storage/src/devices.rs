@@ -143,7 +143,7 @@ async fn propose_writes(
             clock.sleep(delay).await;
         }
         let response = if context.devices.is_held(group) {
-            retry(id, "starting a volume copy")
+            retry(id, "taking a snapshot")
         } else if context.space.is_overdrawn(group) {
             retry(id, "the stack has exceeded its disk space")
         } else {

@@ -5,7 +5,6 @@
 //! groups/log        the log of all replicas
 //! groups/desired    the saved state: a CRC-32C in hexadecimal, a line break, and JSON
 //! groups/ID         a replica
-//! copies            temporary images, for backups
 //! damaged-N         `groups` of an earlier incarnation, whose log was lost
 //! ```
 #![expect(clippy::disallowed_methods, reason = "runs on an I/O thread")]

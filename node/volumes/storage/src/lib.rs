@@ -6,15 +6,14 @@
 //! Reading order: [`run`], here; `directory`, its identity and saved state; `context`, what its
 //! tasks share; `event_loop`; `peers`, requests between processes; [`control`], requests of the
 //! worker; `reconciler`, which opens and deletes replicas; `monitor`, their members and reports;
-//! `outages`; `devices`; `space`, how much a volume may hold; `resync` and `scrub`; `images`, for
-//! backups; [`offline`].
+//! `outages`; `devices`; `space`, how much a volume may hold; `resync` and `scrub`; `snapshots`,
+//! for backups; [`offline`].
 
 mod context;
 pub mod control;
 mod devices;
 mod directory;
 mod event_loop;
-mod images;
 mod monitor;
 pub mod offline;
 mod outages;
@@ -22,6 +21,7 @@ mod peers;
 mod reconciler;
 mod resync;
 mod scrub;
+mod snapshots;
 mod space;
 #[cfg(test)]
 mod tests;
@@ -119,7 +119,6 @@ pub async fn run(
         setup.credentials_dir,
         files_thread.clone(),
     );
-    images::remove_all(&context);
     tasks.spawn(reconciler.run());
     tasks.spawn(accept(Arc::clone(&context), setup.devices, devices::serve));
     tasks.spawn(accept(Arc::clone(&context), setup.control, control::serve));

@@ -149,7 +149,7 @@ impl Resync<'_> {
         tracing::debug!(%group, %source, %index, misses, "starting a resync pass");
         let (mut pass, mut response) = (Pass::new(must_verify), None::<Response>);
         loop {
-            check_space(context, 0).await?;
+            check_space(context).await?;
             let step = with_machine(context, replica, move |machine| {
                 if let Some(response) = response {
                     pass.accept(machine, response)?;
@@ -235,11 +235,11 @@ pub(crate) async fn wait_until_applied(context: &Context, replica: &Replica, ind
     context.env.clock.timeout(PAUSE, applied).await == Ok(true)
 }
 
-/// Fails unless a copy may write `bytes` more. It must never make the logs refuse writes.
-pub(crate) async fn check_space(context: &Context, bytes: u64) -> Result<(), Error> {
+/// Fails unless a copy may write more. It must never make the logs refuse writes.
+async fn check_space(context: &Context) -> Result<(), Error> {
     let (reserves, disk) = crate::space::measure_disk(context).await?;
     let free = disk.free;
-    let free_bytes_min = reserves.images_and_backups().saturating_add(bytes);
+    let free_bytes_min = reserves.images_and_backups();
     if free < free_bytes_min {
         let (dir, free, needed) = (context.dir.display(), free >> 20, free_bytes_min >> 20);
         let message = format!("{dir} has {free} MiB free, but a copy needs {needed} MiB");

@@ -10,11 +10,15 @@ use base::knobs::{Knobs, Profile};
 use base::types::{GroupId, Incarnation, Index, NodeId, Term, WorkerId};
 use cluster_types::storage::{DesiredState, Group, Peer, ReplicaState, StorageReport};
 use device::{Device, Limits};
+use prost::Message;
 use rt::{Env, Stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::oneshot;
+use worker_protocol::segments::{
+    Action, Contents, Listing, Pass, Read, Request, SEGMENT_BYTES_MAX, Wanted,
+};
 
 const GROUP: GroupId = GroupId(7);
 const SIZE_BYTES: u64 = 64 << 20;
@@ -338,14 +342,14 @@ async fn a_writer_without_a_link_to_the_leader_takes_over() {
 }
 
 #[tokio::test]
-async fn a_copy_repairs_a_lost_image_and_equals_the_offline_image() {
+async fn a_snapshot_repairs_a_lost_image_and_equals_the_offline_image() {
     let mut cluster = Cluster::new().await;
     let device = cluster.attach(1, 1).await;
     cluster.write(&device, 10).await;
     std::fs::write(cluster.dir_of(1).join("groups/7/volume/image"), "").unwrap();
     let stream = &mut cluster.nodes.get_mut(&1).unwrap().control;
-    let paths = control::copy_images(stream, &[GROUP]).await.unwrap();
-    let copy = std::fs::read(&paths[0]).unwrap();
+    let snapshot = control::take_snapshots(stream, &[GROUP]).await.unwrap()[0];
+    let copy = read_snapshot(stream, snapshot).await;
     for chunk in 0..CHUNKS as usize {
         assert!(copy[chunk << 20..].starts_with(&[10 + chunk as u8; CHUNK_BYTES]));
     }
@@ -366,6 +370,80 @@ async fn a_copy_repairs_a_lost_image_and_equals_the_offline_image() {
     assert!(crate::offline::list(&aside).unwrap().contains_key(&GROUP));
     let (_, is_log_corrupt) = crate::offline::recover(&aside, GROUP, &out).unwrap();
     assert!(is_log_corrupt && std::fs::read(out).unwrap() == copy);
+}
+
+#[tokio::test]
+async fn bad_requests_leave_a_snapshot_readable_until_it_is_released() {
+    let mut cluster = Cluster::new().await;
+    let device = cluster.attach(1, 1).await;
+    cluster.write(&device, 10).await;
+    let stream = &mut cluster.nodes.get_mut(&1).unwrap().control;
+    let snapshot = control::take_snapshots(stream, &[GROUP]).await.unwrap()[0];
+    cluster.write(&device, 50).await;
+
+    let stream = &mut cluster.nodes.get_mut(&1).unwrap().control;
+    for bad in [
+        Request::default(),
+        Request::new(Pass::Final, Action::List(u64::MAX)),
+        Request::new(Pass::Live, read(&[0])),
+        Request::new(Pass::Final, read(&[])),
+        Request::new(Pass::Final, read(&[0, 0])),
+        Request::new(Pass::Final, read(&[u64::MAX])),
+    ] {
+        let error = control::read_segments(stream, snapshot.id, &bad).await;
+        assert_eq!(error.unwrap_err().code, base::error::Code::InvalidArgument);
+    }
+    for bad in [0..0, 0..1_000, u64::MAX - 1..u64::MAX] {
+        assert!(
+            control::read_blocks(stream, snapshot.id, bad)
+                .await
+                .is_err()
+        );
+    }
+    assert_eq!(read_snapshot(stream, snapshot).await[0], 10);
+
+    let release = Request::new(Pass::Final, Action::Release(()));
+    for _ in 0..2 {
+        control::read_segments(stream, snapshot.id, &release)
+            .await
+            .unwrap();
+    }
+    assert!(
+        control::read_blocks(stream, snapshot.id, 0..1)
+            .await
+            .is_err()
+    );
+}
+
+fn read(positions: &[u64]) -> Action {
+    let wanted = Vec::from_iter(positions.iter().map(|&position| Wanted {
+        position,
+        known: Vec::new(),
+    }));
+    Action::Read(Read { wanted })
+}
+
+/// The whole image, by its segments.
+async fn read_snapshot(stream: &mut rt::Stream, snapshot: control::SnapshotInfo) -> Vec<u8> {
+    let mut ask = async |action| {
+        let request = Request::new(Pass::Final, action);
+        control::read_segments(stream, snapshot.id, &request)
+            .await
+            .unwrap()
+    };
+    let listing = Listing::decode(ask(Action::List(0)).await).unwrap();
+    assert!(listing.is_last && listing.image_bytes == Some(snapshot.size_bytes));
+
+    let mut image = Vec::new();
+    for (position, segment) in (0..).zip(listing.segments) {
+        image.resize(segment.key.number as usize * SEGMENT_BYTES_MAX, 0);
+        let contents = Contents::decode(ask(read(&[position])).await).unwrap();
+        for chunk in &contents.segments[0].chunks {
+            image.extend_from_slice(&chunk.data);
+        }
+    }
+    image.resize(snapshot.size_bytes as usize, 0);
+    image
 }
 
 /// Garbles the sectors that were not written for their segment.

@@ -1,55 +1,126 @@
-//! Temporary images of replicated volumes at one point in time, mounted for a backup.
+//! Copy-on-write snapshots of replicated volumes at one instant. A backup reads their blocks, and
+//! an export mounts them.
 
-use super::{Host, Mounter, Mounts, UNSUPPORTED, storage};
+use super::{Host, Mounter, Mounts, SnapshotId, UNSUPPORTED, storage};
+use base::sync::lock;
+use bytes::Bytes;
 use rt::Stream;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use worker_protocol::assignment::Attachment;
+use worker_protocol::segments::{Action, Pass, Request};
 
 const EXPORTS: &str = "exports";
+/// A request may include repairs from other replicas.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The snapshots end when this is dropped or unmounted.
 pub(crate) struct Images {
+    mounts: Mounts,
     mounter: Arc<dyn Mounter>,
-    /// The mount point for each volume.
-    pub(crate) dirs: BTreeMap<String, PathBuf>,
-    /// The storage process keeps the files until this closes.
-    _control: Stream,
+    snapshots: BTreeMap<String, SnapshotId>,
+    /// The storage process keeps the snapshots until this closes.
+    owner: Mutex<Option<Stream>>,
+    /// A connection for the next request. One that is given up takes its connection with it.
+    idle: Mutex<Option<Stream>>,
+    mount_points: Mutex<Vec<PathBuf>>,
 }
 
 impl Mounts {
-    /// `session` tells apart the images of one volume.
-    pub(crate) async fn mount_images(
+    /// Takes the volumes as a power loss would leave them now. It copies nothing.
+    pub(crate) async fn snapshot_images(
         &self,
         volumes: &BTreeMap<String, Attachment>,
-        session: u64,
     ) -> Result<Images, String> {
         let mounter = self.mounter.clone().ok_or(UNSUPPORTED)?;
         let groups = Vec::from_iter(volumes.values().map(|attachment| attachment.group));
-        let mut control = storage::connect(mounter.host()).await?;
-        let files = mounter.copy_images(&mut control, &groups).await?;
-        let mut images = Images {
+        let mut owner = storage::connect(mounter.host()).await?;
+        let taking = mounter.take_snapshots(&mut owner, &groups);
+        let snapshots = self.in_time(taking).await?;
+
+        Ok(Images {
+            mounts: self.clone(),
             mounter,
-            dirs: BTreeMap::new(),
-            _control: control,
-        };
-        for (name, file) in volumes.keys().zip(files) {
-            let dir = self.dir.join(EXPORTS).join(format!("{name}.{session}"));
-            images.dirs.insert(name.clone(), dir.clone());
-            let mounting = images.mounter.host().mount_image(file, dir);
-            if let Err(error) = mounting.await {
-                images.unmount().await;
-                return Err(error);
-            }
-        }
-        Ok(images)
+            snapshots: volumes.keys().cloned().zip(snapshots).collect(),
+            owner: Mutex::new(Some(owner)),
+            idle: Mutex::default(),
+            mount_points: Mutex::default(),
+        })
+    }
+
+    async fn in_time<T>(
+        &self,
+        request: impl Future<Output = Result<T, String>>,
+    ) -> Result<T, String> {
+        let clock = &self.env.clock;
+        let limit = clock.time_scale().of(REQUEST_TIMEOUT);
+        let response = clock.timeout(limit, request).await;
+        response.map_err(|_| "the storage process does not respond")?
     }
 }
 
 impl Images {
-    pub(crate) async fn unmount(self) {
-        for dir in self.dirs.into_values() {
+    /// Returns the encoded response to a request about the volume `name`. Safe to cancel.
+    pub(crate) async fn serve(&self, name: &str, request: &Request) -> Result<Bytes, String> {
+        let snapshot = self.snapshots.get(name);
+        let snapshot = *snapshot.ok_or_else(|| format!("the snapshot has no volume {name}"))?;
+
+        let idle = lock(&self.idle).take();
+        let mut control = match idle {
+            Some(control) => control,
+            None => storage::connect(self.mounter.host()).await?,
+        };
+        let reading = self.mounter.read_segments(&mut control, snapshot, request);
+        let response = self.mounts.in_time(reading).await?;
+        *lock(&self.idle) = Some(control);
+        Ok(response)
+    }
+
+    /// Mounts each volume, and returns where. `session` tells apart the snapshots of one volume.
+    /// Segments that [`Images::serve`] has forgotten cannot be read there.
+    pub(crate) async fn mount(&self, session: u64) -> Result<BTreeMap<String, PathBuf>, String> {
+        let mut dirs = BTreeMap::new();
+        for (name, snapshot) in &self.snapshots {
+            let dir = self
+                .mounts
+                .dir
+                .join(EXPORTS)
+                .join(format!("{name}.{session}"));
+            lock(&self.mount_points).push(dir.clone());
+            let mounting = self.mounter.host().mount_snapshot(*snapshot, dir.clone());
+            if let Err(error) = mounting.await {
+                return Err(self.failure(name).await.unwrap_or(error));
+            }
+            dirs.insert(name.clone(), dir);
+        }
+        Ok(dirs)
+    }
+
+    /// Why the snapshot of `name` has ended, if it has. Its mount can only report I/O errors.
+    pub(crate) async fn failure(&self, name: &str) -> Option<String> {
+        let request = Request::new(Pass::Live, Action::List(0));
+        self.serve(name, &request).await.err()
+    }
+
+    /// Also ends the snapshots.
+    pub(crate) async fn unmount(&self) {
+        let dirs = lock(&self.mount_points).clone();
+        for dir in dirs {
             unmount(self.mounter.host(), dir).await;
+        }
+        lock(&self.mount_points).clear();
+        *lock(&self.owner) = None;
+    }
+}
+
+impl Drop for Images {
+    fn drop(&mut self) {
+        for dir in std::mem::take(&mut *lock(&self.mount_points)) {
+            let mounter = Arc::clone(&self.mounter);
+            let unmounting = async move { unmount(mounter.host(), dir).await };
+            self.mounts.tasks.spawn(unmounting);
         }
     }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! mounts/NAME.COPY         the volume's ext4, laid out like the directory of a local volume
 //! mounts/NAME.COPY/_data   what tasks see, so they never find `lost+found`
-//! exports/NAME.COPY.N      a temporary image of it, during a backup
+//! exports/NAME.COPY.N      a snapshot of it, during an export
 //! ```
 //!
 //! Any access to such a mount can block for as long as the volume has no quorum. So mounts are
@@ -12,7 +12,7 @@
 //! The main loop publishes its tasks in the `table`, and reads back the state of their volumes: a
 //! task starts only while they are mounted, and is killed when a mount is lost. A `supervisor` for
 //! each volume starts and ends devices through the `mounter`. A `hold` keeps a volume mounted for
-//! other users; `images` are its copies. `space` limits how much it may hold. `storage` connects
+//! other users; `images` are its snapshots. `space` limits how much it may hold. `storage` connects
 //! the storage process to managers.
 
 mod hold;
@@ -25,7 +25,7 @@ mod table;
 
 pub(crate) use hold::Hold;
 pub(crate) use images::Images;
-pub use mounter::{Device, DeviceConfig, DeviceState, Host, Mounter, Outcome};
+pub use mounter::{Device, DeviceConfig, DeviceState, Host, Mounter, Outcome, SnapshotId};
 
 use crate::files::volumes::MOUNTS;
 use crate::manager_client::outbox::Outbox;

@@ -1,6 +1,7 @@
 //! The interface between a worker and the processes that provide replicated volumes.
 
 use base::types::{GroupId, TaskId};
+use bytes::Bytes;
 use cluster_types::storage::{DesiredState, StorageReport};
 use rt::Stream;
 use rt::net::BoxFuture;
@@ -8,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
+use worker_protocol::segments;
 
 /// The error is one sentence for people.
 pub type Outcome<T> = BoxFuture<'static, Result<T, String>>;
@@ -32,13 +34,28 @@ pub trait Mounter: Send + Sync {
         used_bytes: u64,
     ) -> BoxFuture<'a, Result<Option<u64>, String>>;
 
-    /// Makes plain images of the local replicas at one point in time, in the order of `groups`.
-    /// They are deleted when `control` closes.
-    fn copy_images<'a>(
+    /// Takes snapshots of the local replicas at one instant, in the order of `groups`. They end
+    /// when `control` closes.
+    fn take_snapshots<'a>(
         &self,
         control: &'a mut Stream,
         groups: &'a [GroupId],
-    ) -> BoxFuture<'a, Result<Vec<PathBuf>, String>>;
+    ) -> BoxFuture<'a, Result<Vec<SnapshotId>, String>>;
+
+    /// Returns the encoded response. The snapshot may belong to another connection.
+    fn read_segments<'a>(
+        &self,
+        control: &'a mut Stream,
+        snapshot: SnapshotId,
+        request: &'a segments::Request,
+    ) -> BoxFuture<'a, Result<Bytes, String>>;
+}
+
+/// The snapshot of one volume in the storage process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SnapshotId {
+    pub id: u64,
+    pub size_bytes: u64,
 }
 
 /// Processes and the kernel, real or simulated. It makes no decisions.
@@ -65,7 +82,10 @@ pub trait Host: Send + Sync {
     /// Creates `dir`, and mounts a temporary plain image there.
     fn mount_image(&self, image: PathBuf, dir: PathBuf) -> Outcome<()>;
 
-    /// Also removes `dir`. Succeeds if nothing is mounted.
+    /// The same for a snapshot, which does not change. Reads fail once it has ended.
+    fn mount_snapshot(&self, snapshot: SnapshotId, dir: PathBuf) -> Outcome<()>;
+
+    /// Undoes either mount. Also removes `dir`. Succeeds if nothing is mounted.
     fn unmount_image(&self, dir: PathBuf) -> Outcome<()>;
 }
 

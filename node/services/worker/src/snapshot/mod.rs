@@ -88,7 +88,7 @@ struct Session {
     replicated: Mutex<BTreeMap<String, Attachment>>,
     /// Their mounts, for as long as the session reads from them.
     holds: Mutex<Vec<Arc<Hold>>>,
-    images: Mutex<Option<Images>>,
+    images: Mutex<Option<Arc<Images>>>,
 }
 
 #[derive(Clone)]
@@ -188,13 +188,21 @@ impl Snapshots {
             Phase::Ready { pause_ms } | Phase::Complete { pause_ms } => Some(pause_ms),
             Phase::Failed(error) => return Err(error),
         };
+        let dir = name.clone();
         let reading = session.run(move |_, archives| {
             archives
-                .get_mut(&name)
+                .get_mut(&dir)
                 .ok_or_else(interrupted)?
                 .read(read.offset)
         });
-        let (progress, part) = reading.await.map_err(|error| api_error(&error))?;
+        let result = reading.await;
+        let images = lock(&session.images).clone();
+        if let Some(images) = images.filter(|_| result.is_err())
+            && let Some(why) = images.failure(&name).await
+        {
+            return Err(Error::new(Code::Conflict, why));
+        }
+        let (progress, part) = result.map_err(|error| api_error(&error))?;
         if progress.is_complete {
             // The client's next snapshot may need the space. `serve` reports a failure.
             session.tidy().await.ok();
@@ -326,8 +334,12 @@ impl Snapshots {
         }
         // The images then also have what was written without an fsync before the backup began.
         session.sync_mounts().await?;
-        let images = match self.mounts.mount_images(&volumes, session.id).await {
-            Ok(images) => images,
+        let mounting = async {
+            let images = self.mounts.snapshot_images(&volumes).await?;
+            Ok::<_, String>((images.mount(session.id).await?, images))
+        };
+        let (dirs, images) = match mounting.await {
+            Ok(mounted) => mounted,
             Err(error) => {
                 tracing::warn!(
                     error,
@@ -336,8 +348,7 @@ impl Snapshots {
                 return Ok(false);
             }
         };
-        let dirs = images.dirs.clone();
-        *lock(&session.images) = Some(images);
+        *lock(&session.images) = Some(Arc::new(images));
         lock(&session.holds).clear();
         let opening = session.run(move |_, archives| {
             for (name, archive) in archives {

@@ -1,7 +1,7 @@
 //! One fault or one cost at a time.
 
 use super::*;
-use crate::{CopyStep, Error, ImageCopy, StoredReplica, recover};
+use crate::{Error, StoredReplica, recover};
 
 /// Blocks 0 to 2 have the values 1 to 3.
 fn three_blocks() -> Log {
@@ -157,25 +157,6 @@ fn a_full_disk_delays_an_entry_and_a_failed_sync_is_final() {
     assert_eq!(node.status(), before);
     node.apply(&log, log.last());
     assert_eq!(values(&mut node), [1, 2, 3].map(Some));
-}
-
-#[test]
-fn a_copy_has_no_write_from_after_its_beginning() {
-    let mut log = three_blocks();
-    let mut node = Node::with(&log);
-    let path = node.path("copy");
-    let copy = ImageCopy::begin(&mut node.machine, &path).unwrap();
-    log.push(vec![write(2, &[7, 7]), write(2, &[8, 8])]);
-    log.push(vec![Change::discard(0, 1), write(600, &[9])]);
-    node.apply(&log, log.last());
-    node.overwrite("image", 1, 9);
-    assert_eq!(copy.step(&mut node.machine).unwrap(), CopyStep::Corrupt(0));
-    node.overwrite("image", 1, 2);
-    assert_eq!(copy.step(&mut node.machine).unwrap(), CopyStep::Copied);
-    assert_eq!(copy.step(&mut node.machine).unwrap(), CopyStep::Complete);
-    copy.finish().unwrap();
-    let copied = [0, 1, 2, 3, 600].map(|block| value_of(&open(&path).read(block, 1).0));
-    assert_eq!(copied, [1, 2, 3, 0, 0]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod facts;
 mod model;
+mod snapshots;
 
 use crate::image::{Image, bytes_of};
 use crate::{Machine, Pass, Setup, Status};

@@ -4,14 +4,15 @@ use super::DAEMONS;
 use super::storage_process::StorageOptions;
 use crate::worker::ExecutorOptions;
 use base::types::TaskId;
-use kernel_device::{DeviceHandle, DeviceOptions, Paths, State};
-use mounter::{Device, DeviceConfig, DeviceState, Host, Outcome};
+use kernel_device::{DeviceHandle, DeviceOptions, ExportOptions, Paths, State};
+use mounter::{Device, DeviceConfig, DeviceState, Host, Outcome, SnapshotId};
 use rt::net::BoxFuture;
 use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
+use storage::control::SnapshotInfo;
 use tokio::sync::{Mutex, watch};
 use worker::WorkerConfig;
 
@@ -48,6 +49,12 @@ impl LocalHost {
             mount: dir.join(worker::files::volumes::MOUNTS).join(name),
             runtime: dir.join(DAEMONS).join(name),
         }
+    }
+
+    fn export_paths(&self, mount: PathBuf) -> Paths {
+        let name = mount.file_name().expect("a mount point has a name");
+        let runtime = self.paths(name).runtime;
+        Paths { mount, runtime }
     }
 
     /// Returns once the state of the device is known.
@@ -151,8 +158,20 @@ impl Host for LocalHost {
         outcome(async move { kernel_device::mount_image(&image, &dir).await })
     }
 
+    fn mount_snapshot(&self, snapshot: SnapshotId, dir: PathBuf) -> Outcome<()> {
+        let SnapshotId { id, size_bytes } = snapshot;
+        let options = ExportOptions {
+            snapshot: SnapshotInfo { id, size_bytes },
+            paths: self.export_paths(dir),
+            storage: self.storage.control_socket(),
+            log: self.storage.log.clone(),
+        };
+        outcome(async move { kernel_device::mount_export(&options).await })
+    }
+
     fn unmount_image(&self, dir: PathBuf) -> Outcome<()> {
-        outcome(async move { kernel_device::unmount(&dir).await })
+        let paths = self.export_paths(dir);
+        outcome(async move { kernel_device::unmount_export(&paths).await })
     }
 }
 

@@ -6,6 +6,7 @@
 //! storage/              the replicas and their log
 //! daemons/storage/      the lock and the sockets of the storage process
 //! daemons/NAME.COPY/    the same for a device process, and its FUSE file
+//! daemons/NAME.COPY.N/  the same for an export process, which ends with the worker
 //! ```
 
 mod local_host;
@@ -14,14 +15,14 @@ mod storage_process;
 pub(crate) use local_host::LocalHost;
 
 use base::config::LogFormat;
-use kernel_device::{DeviceOptions, RUN_DEVICE, RUN_GUARD};
+use kernel_device::{DeviceOptions, ExportOptions, RUN_DEVICE, RUN_EXPORT, RUN_GUARD};
 use std::io;
 use std::mem::ManuallyDrop;
 use storage_process::{RUN_STORAGE, StorageOptions};
 use tokio::runtime::{Builder, Runtime};
 
 const DAEMONS: &str = "daemons";
-pub(crate) const SUBCOMMANDS: [&str; 3] = [RUN_STORAGE, RUN_DEVICE, RUN_GUARD];
+pub(crate) const SUBCOMMANDS: [&str; 4] = [RUN_STORAGE, RUN_DEVICE, RUN_GUARD, RUN_EXPORT];
 
 /// Runs one of [`SUBCOMMANDS`], whose argument is JSON.
 pub(crate) fn run(subcommand: &str, options: &str) -> io::Result<()> {
@@ -30,6 +31,13 @@ pub(crate) fn run(subcommand: &str, options: &str) -> io::Result<()> {
         let runtime = start(&options.log)?;
         kernel_device::prepare_process("seaworthy-store", options.ends_with_worker);
         return runtime.block_on(options.run());
+    }
+    if subcommand == RUN_EXPORT {
+        let options: ExportOptions = serde_json::from_str(options)?;
+        let runtime = start(&options.log)?;
+        // It notices the end of the worker by itself, and unmounts first.
+        kernel_device::prepare_process("seaworthy-snap", false);
+        return runtime.block_on(kernel_device::run_export(options));
     }
     let options: DeviceOptions = serde_json::from_str(options)?;
     let runtime = start(&options.log)?;
