@@ -10,7 +10,6 @@
     reason = "the simulated kernel, which is no part of a node"
 )]
 
-use block::protocol::READ_BLOCKS_MAX;
 use device::Device;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -29,6 +28,8 @@ const BLOCK_BYTES: usize = 4 << 10;
 const LOG_OFFSET: u64 = (4 << 20) - (64 << 10);
 /// No run writes more. A longer log has a corrupt superblock.
 const LOG_BYTES_MAX: u64 = 64 << 20;
+/// The most blocks in one request to the storage process.
+const READ_BLOCKS_MAX: u64 = 256;
 
 #[derive(Clone, PartialEq, Message)]
 struct Inode {

@@ -41,7 +41,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use storage_process::{CONTROL_ADDRESS, StorageProcess};
+use storage_process::{CONTROL_ADDRESS, DEVICES_ADDRESS, StorageProcess};
 use worker_protocol::assignment::Assignment;
 use workloads::injected::FaultKind;
 
@@ -238,6 +238,10 @@ impl mounter::Host for Host {
             started.map_err(|error| error.to_string())?;
             Ok((this.net, CONTROL_ADDRESS.to_owned()))
         })
+    }
+
+    fn devices_address(&self) -> String {
+        DEVICES_ADDRESS.to_owned()
     }
 
     fn stop_storage(&self) -> BoxFuture<'static, ()> {

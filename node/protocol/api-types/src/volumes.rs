@@ -251,6 +251,12 @@ pub struct ImportRequest {
     /// Present if the files are a directory of a project. The volume must never have had any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed: Option<VolumeSeedRequest>,
+    /// Present if the parts are not a tar archive, but an ext4 image of this size with the files in
+    /// `_data`. It is sent as records in ascending order: an offset (8 bytes) and a length (4
+    /// bytes, at most 2 MiB), both little-endian and multiples of 4096, and the data. A record of
+    /// length zero ends it. This needs an admin API key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_bytes: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

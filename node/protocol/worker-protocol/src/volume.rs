@@ -1,6 +1,7 @@
 //! Requests of managers for the files of a volume. Each one may be repeated.
 //!
-//! A request and its response are a line of JSON, followed by a part of a tar archive.
+//! A request and its response are a line of JSON, followed by a part of a tar archive, or of the
+//! records of a block image.
 
 use crate::assignment::Attachment;
 use serde::de::DeserializeOwned;
@@ -12,6 +13,12 @@ pub const PATH: &str = "/v1/volumes";
 pub const PART_BYTES_MAX: usize = 1 << 20;
 /// The end of an archive. Alone, it is an archive without files.
 pub const ARCHIVE_END: &[u8] = &[0; 1024];
+/// The offset and the length of an [`image_record`] are multiples of this.
+pub const IMAGE_BLOCK_BYTES: usize = 4 << 10;
+/// The most data in an [`image_record`].
+pub const IMAGE_RECORD_BYTES_MAX: usize = 2 << 20;
+/// The record without data, which ends an image.
+pub const IMAGE_END: &[u8] = &[0; 12];
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
@@ -28,6 +35,12 @@ pub struct Request {
 pub enum Action {
     Read(Read),
     Write(Write),
+    /// The same for the records of an ext4 image of this size. The copy may become complete only
+    /// some time after the last part, and the offset grows until then. Workers of 0.2 refuse this.
+    WriteImage {
+        write: Write,
+        image_bytes: u64,
+    },
     /// Deletes the copy for good, when no task has it.
     Delete,
     Snapshot(Snapshot),
@@ -106,6 +119,13 @@ impl Progress {
         pause_ms: None,
         is_frozen: false,
     };
+}
+
+/// A record of an image import: the offset (8 bytes) and the length (4), little-endian, and the
+/// data, which must not be empty. Records ascend, and what none of them covers is zero.
+pub fn image_record(offset: u64, data: &[u8]) -> Vec<u8> {
+    let len = u32::try_from(data.len()).expect("a record has at most 2 MiB");
+    [&offset.to_le_bytes()[..], &len.to_le_bytes(), data].concat()
 }
 
 pub fn encode(head: &impl Serialize, part: &[u8]) -> Vec<u8> {

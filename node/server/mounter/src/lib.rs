@@ -2,15 +2,18 @@
 //!
 //! The worker decides what to mount ([`worker::mounts`]). A [`Host`] starts the processes and talks
 //! to the kernel; the binary and the simulator each have one. This crate adds the control protocol
-//! of the storage process.
+//! of the storage process, and the `raw` device of an import.
+
+mod raw;
 
 use base::types::GroupId;
 use bytes::Bytes;
 use cluster_types::storage::{DesiredState, StorageReport};
 use rt::net::BoxFuture;
-use rt::{Clock, Env, Stream};
+use rt::{Env, Stream};
 use std::sync::Arc;
 use std::time::Duration;
+use worker::mounts::RawDevice;
 pub use worker::mounts::{Device, DeviceConfig, DeviceState, Host, Mounter, Outcome, SnapshotId};
 use worker_protocol::segments;
 
@@ -20,13 +23,13 @@ const SNAPSHOT_RETRY: Duration = Duration::from_secs(1);
 
 pub fn new(env: &Env, host: Arc<dyn Host>) -> Arc<dyn Mounter> {
     Arc::new(StorageClient {
-        clock: env.clock.clone(),
+        env: env.clone(),
         host,
     })
 }
 
 struct StorageClient {
-    clock: Clock,
+    env: Env,
     host: Arc<dyn Host>,
 }
 
@@ -63,7 +66,7 @@ impl Mounter for StorageClient {
         control: &'a mut Stream,
         groups: &'a [GroupId],
     ) -> BoxFuture<'a, Result<Vec<SnapshotId>, String>> {
-        let clock = self.clock.clone();
+        let clock = self.env.clock.clone();
         Box::pin(async move {
             let mut taken = storage::control::take_snapshots(control, groups).await;
             for _ in 1..SNAPSHOT_ATTEMPTS {
@@ -91,5 +94,10 @@ impl Mounter for StorageClient {
             let response = storage::control::read_segments(control, snapshot.id, request).await;
             response.map_err(|error| error.message)
         })
+    }
+
+    fn attach_blank(&self, group: GroupId, size_bytes: u64) -> Outcome<Option<Box<dyn RawDevice>>> {
+        let (env, host) = (self.env.clone(), Arc::clone(&self.host));
+        Box::pin(async move { raw::attach_blank(&env, &*host, group, size_bytes).await })
     }
 }

@@ -170,7 +170,8 @@ impl Fleet {
                 name,
                 worker,
                 replace,
-            } => self.import_volume(name, worker.as_deref(), *replace, at),
+                image_bytes,
+            } => self.import_volume(name, worker.as_deref(), *replace, *image_bytes, at),
             Command::QuotaSet { stack, quotas } => self.set_quotas(stack, quotas, at),
             Command::VolumeSeed { seed } => self.seed_volume(seed, at),
             Command::VolumeConvert {

@@ -247,6 +247,9 @@ pub enum Command {
         worker: Option<String>,
         /// Whether the volume may have files.
         replace: bool,
+        /// See [`scheduler::model::Transfer::image_bytes`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        image_bytes: Option<u64>,
     },
     /// Begins an import into a volume that has never had files.
     VolumeSeed { seed: Box<VolumeSeed> },

@@ -333,6 +333,9 @@ pub struct Transfer {
     pub size_bytes: u64,
     /// Whether a client sends the files. Otherwise they come from the old copy.
     pub is_import: bool,
+    /// Set if the client sends a block image of this size instead of an archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_bytes: Option<u64>,
     /// Whether the volume is replicated afterwards.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_replicated: bool,

@@ -79,6 +79,19 @@ pub const ADDITIONS: &[Addition] = &[
         }),
     },
     Addition {
+        name: "fleet Command::VolumeImport::image_bytes",
+        level: V0_3,
+        usage: Usage::Cluster(|command| {
+            matches!(
+                command,
+                Fleet(FleetCommand::VolumeImport {
+                    image_bytes: Some(_),
+                    ..
+                })
+            )
+        }),
+    },
+    Addition {
         name: "fleet Command::ProbeResults",
         level: V0_3,
         usage: Usage::Cluster(|command| {

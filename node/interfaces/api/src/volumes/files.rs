@@ -120,14 +120,30 @@ pub(super) async fn write(
     write: Write,
     part: &[u8],
 ) -> Result<Progress, Error> {
-    let action = Action::Write(Write {
+    let write = Write {
         size_bytes: transfer.size_bytes,
         ..write
-    });
+    };
+    let action = match transfer.image_bytes {
+        Some(image_bytes) => Action::WriteImage { write, image_bytes },
+        None => Action::Write(write),
+    };
+    let is_image = transfer.image_bytes.is_some();
     let request = for_transfer(fleet, name, transfer, action)?;
-    let (progress, _) = ask(api, fleet, transfer.to, &request, part).await?;
+    let (progress, _) = match ask(api, fleet, transfer.to, &request, part).await {
+        // The worker cannot decode the action.
+        Err(error) if is_image && error.code == Code::InvalidArgument => {
+            let name = fleet.view.worker_name(transfer.to);
+            let message = format!("worker {name} is too old to import an image: upgrade it");
+            return Err(Error::new(Code::Conflict, message));
+        }
+        asked => asked?,
+    };
+
+    // The files of an image may still be copied after its last part.
+    let must_be_complete = write.is_last && !is_image;
     let end = write.offset.saturating_add(part.len() as u64);
-    if !progress.is_complete && (write.is_last || progress.offset < end) {
+    if !progress.is_complete && (must_be_complete || progress.offset < end) {
         let message = format!(
             "the worker expects offset {} of the archive, not {}",
             progress.offset, write.offset

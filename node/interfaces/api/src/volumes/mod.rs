@@ -7,6 +7,7 @@ pub(crate) mod seeds;
 pub(crate) mod transfers;
 
 use crate::access::stacks::Visibility;
+use crate::access::{caller_grants, forbidden};
 use crate::server::lists::{is_called, page};
 use crate::server::request::{ApiRequest, invalid, not_found};
 use crate::services::responses::{VolumeUsers, volume_info};
@@ -23,7 +24,7 @@ use base::types::TaskId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use fleet::{Command, Fleet};
-use identity::permissions::Kind;
+use identity::permissions::{Grants, Kind};
 use scheduler::model::{Transfer, Volume};
 use worker_protocol::volume::{PART_BYTES_MAX, Read, Snapshot, Write};
 
@@ -169,9 +170,12 @@ pub(crate) async fn start_import(
     call: ApiRequest,
     body: ImportRequest,
 ) -> Result<ArchiveStarted, Error> {
+    if body.image_bytes.is_some() {
+        check_may_send_image(&call)?;
+    }
     let command = match body.seed {
-        Some(_) if body.node.is_some() || body.replace => {
-            let message = "`seed` cannot be combined with `node` or `replace`";
+        Some(_) if body.node.is_some() || body.replace || body.image_bytes.is_some() => {
+            let message = "`seed` cannot be combined with `node`, `replace` or `image_bytes`";
             return Err(Error::new(Code::InvalidArgument, message));
         }
         Some(seed) => seeds::command(&call, seed).await?,
@@ -179,6 +183,7 @@ pub(crate) async fn start_import(
             name: call.required(&VOLUME),
             worker: body.node,
             replace: body.replace,
+            image_bytes: body.image_bytes,
         },
     };
     call.commit(command).await?;
@@ -209,6 +214,9 @@ pub(crate) async fn write_import(call: ApiRequest) -> Result<ArchiveWritten, Err
     if !write.is_last || volume.copy != Some(TaskId(call.required(&ARCHIVE))) {
         let import = transfer_of(&call, volume).filter(|transfer| transfer.is_import);
         let import = import.ok_or_else(|| no_transfer(volume))?;
+        if import.image_bytes.is_some() {
+            check_may_send_image(&call)?;
+        }
         files::write(
             &call.api,
             &cluster.fleet,
@@ -231,6 +239,14 @@ pub(crate) async fn cancel(call: ApiRequest) -> Result<WriteHeader, Error> {
         .copy;
     let reason = "it was cancelled".to_owned();
     call.commit(Command::VolumeCancel { copy, reason }).await
+}
+
+/// The kernel mounts the image, and is not safe against a crafted one.
+fn check_may_send_image(call: &ApiRequest) -> Result<(), Error> {
+    let all = caller_grants(call)?.check_includes(&Grants::all());
+    all.map_err(|missing| {
+        forbidden(&missing).hint("only an admin API key may import a block image")
+    })
 }
 
 fn find<'a>(call: &ApiRequest, fleet: &'a Fleet) -> Result<&'a Volume, Error> {

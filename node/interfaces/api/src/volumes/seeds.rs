@@ -39,6 +39,7 @@ pub(super) async fn command(call: &ApiRequest, seed: VolumeSeedRequest) -> Resul
         name: name.clone(),
         worker: None,
         replace: true,
+        image_bytes: None,
     };
     apply_to_copy(&mut copy, import, call.api.clock.wall_ms())?;
 

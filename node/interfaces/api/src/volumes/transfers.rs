@@ -279,6 +279,11 @@ impl Work<'_> {
             if progress.is_complete {
                 return Ok(());
             }
+            // The client may have sent its last part, and would never notice.
+            if progress.offset < offset && self.transfer.image_bytes.is_some() {
+                let message = "the worker has restarted: begin again";
+                return Err(Error::new(Code::Conflict, message));
+            }
             if progress.offset != offset {
                 (offset, since) = (progress.offset, clock.now());
             }

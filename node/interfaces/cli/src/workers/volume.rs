@@ -107,6 +107,7 @@ pub async fn run(
                     node,
                     replace,
                     seed: None,
+                    image_bytes: None,
                 },
                 empty,
                 remote,

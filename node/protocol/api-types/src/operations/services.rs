@@ -271,7 +271,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns the files with which a directory of a project has seeded a volume.
     ShowSeed: GET "/v1/volumes/{name}/seed" -> Json<SeedResponse>,
         Read, Operate(Volume), [VOLUME], [NotFound];
-    /// Starts importing a tar archive, which replaces the files of a volume or creates the volume.
+    /// Starts importing a tar archive or an image, which replaces or creates a volume's files.
     StartImport: POST "/v1/volumes/{name}/imports" (Json<ImportRequest>) -> Json<ArchiveStarted>,
         Write, Operate(Volume) + Consumers, [VOLUME], [NotFound, Conflict];
     /// Uploads the next chunk of an import, at most 1 MiB. The request is safe to retry.

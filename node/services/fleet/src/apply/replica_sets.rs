@@ -435,7 +435,7 @@ impl Fleet {
         let up = Vec::from_iter(workers.filter(|worker| self.view.is_storage_up(worker)));
         let is_starting = up.iter().any(|worker| self.node_of(worker.id).is_none());
         let targets = BTreeSet::from_iter(set.wanted.iter().filter_map(|id| self.node_of(*id)));
-        if is_starting || up.len() < QUORUM || targets == set.targets {
+        if is_starting || up.len() < self.storage_needed(set) || targets == set.targets {
             return;
         }
         if set.voters.is_empty() {
@@ -445,6 +445,25 @@ impl Fleet {
         }
         set.holders.extend(&targets);
         (set.targets, set.version) = (targets, set.version.saturating_add(1));
+    }
+
+    /// The storage processes that must be up to found or change a group. After a total loss, an
+    /// image is restored on the only machine, and gets its other replicas when machines join.
+    fn storage_needed(&self, set: &ReplicaSet) -> usize {
+        let transfer = self
+            .view
+            .volumes
+            .get(&set.volume)
+            .and_then(|volume| volume.transfer);
+        let is_new_image = set.voters.is_empty()
+            && transfer.is_some_and(|new| new.copy == set.copy && new.image_bytes.is_some());
+        let workers = self.view.workers.values();
+        let capable = workers.filter(|worker| worker.storage_error.is_none());
+        if is_new_image && capable.count() == 1 {
+            1
+        } else {
+            QUORUM
+        }
     }
 
     /// Retires the holders that are no members, once no voter could add them again.

@@ -22,6 +22,7 @@ use service::spec::{Mode, Mount, check_size_limit, volume_slot};
 use service::status::Availability;
 use service::{Desired, check};
 use std::collections::BTreeSet;
+use worker_protocol::volume::IMAGE_BLOCK_BYTES;
 
 const TRANSFERS_MAX: usize = Resource::Transfers.limit() as usize;
 const ALL_SEEDED_FILES_MAX: usize = Resource::SeededFiles.limit() as usize;
@@ -205,8 +206,10 @@ impl Fleet {
         name: &str,
         worker: Option<&str>,
         replace: bool,
+        image_bytes: Option<u64>,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
+        image_bytes.map_or(Ok(()), check_image_size)?;
         let mut volume = self.idle_or_new_volume(name, at)?;
         volume.check_has_files().or_else(conflict)?;
         self.check_room(&volume, 1, at)?;
@@ -247,14 +250,17 @@ impl Fleet {
         let is_replicated = volume.is_replicated
             || volume.copy.is_none() && self.volume_users(name).any(|(_, mount)| mount.replicated);
         if is_replicated {
-            // A restore must not wait for a third machine.
-            self.check_storage_workers(name, QUORUM)?;
+            // A restore must not wait for a third machine, and that of an image not for a second.
+            let needed = if image_bytes.is_some() { 1 } else { QUORUM };
+            self.check_storage_workers(name, needed)?;
             size_bytes = size_or_default(size_bytes.max(volume.size_bytes));
+            size_bytes = size_bytes.max(image_bytes.unwrap_or(0));
         }
         let transfer = Transfer {
             size_bytes,
             is_replicated,
             is_import: true,
+            image_bytes,
             // Tasks go on with the old files until the new ones are complete.
             is_exclusive: !has_files,
             ..self.new_transfer(to)
@@ -297,7 +303,7 @@ impl Fleet {
 
         let mut seeded = self.clone();
         seeded.store_volume(volume);
-        seeded.import_volume(name, Some(&seed.worker), false, at)?;
+        seeded.import_volume(name, Some(&seed.worker), false, None, at)?;
 
         *self = seeded;
         self.seeds.insert(name.clone(), seed.manifest.clone());
@@ -569,6 +575,14 @@ impl Fleet {
             ..volume
         });
     }
+}
+
+fn check_image_size(bytes: u64) -> Result<(), Refused> {
+    if bytes == 0 || !bytes.is_multiple_of(IMAGE_BLOCK_BYTES as u64) {
+        let message = format!("`image_bytes` must be a positive multiple of {IMAGE_BLOCK_BYTES}");
+        return refuse(Refusal::Invalid, message);
+    }
+    check_size_limit("the image", bytes).or_else(|why| refuse(Refusal::Invalid, why))
 }
 
 pub(super) fn conflict<T>(message: String) -> Result<T, Refused> {

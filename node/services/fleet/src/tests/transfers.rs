@@ -89,6 +89,7 @@ fn an_import_stops_tasks_only_when_it_is_complete() {
         name: "data".to_owned(),
         worker: None,
         replace,
+        image_bytes: None,
     };
     test.refused(import(false), "--replace");
     test.apply_ok(import(true));

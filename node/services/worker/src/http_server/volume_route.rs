@@ -45,7 +45,7 @@ pub(super) async fn serve(
             return Err(api_error(&interrupted()));
         }
         Action::Read(read) => read.is_exclusive && read.may_begin,
-        Action::Write(_) | Action::Checksum { .. } => false,
+        Action::Write(_) | Action::WriteImage { .. } | Action::Checksum { .. } => false,
         Action::Delete => true,
     };
     if is_exclusive {

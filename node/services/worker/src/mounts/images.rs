@@ -4,8 +4,9 @@
 use super::{Host, Mounter, Mounts, SnapshotId, UNSUPPORTED, storage};
 use base::sync::lock;
 use bytes::Bytes;
-use rt::Stream;
+use rt::{Stream, TaskGroup};
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -25,7 +26,15 @@ pub(crate) struct Images {
     owner: Mutex<Option<Stream>>,
     /// A connection for the next request. One that is given up takes its connection with it.
     idle: Mutex<Option<Stream>>,
-    mount_points: Mutex<Vec<PathBuf>>,
+    mounted: Mutex<Vec<MountedImage>>,
+}
+
+/// A mount point in `exports`. Dropping it unmounts it in the background.
+pub(crate) struct MountedImage {
+    tasks: TaskGroup,
+    /// None once it is unmounted.
+    mounter: Option<Arc<dyn Mounter>>,
+    pub(crate) dir: PathBuf,
 }
 
 impl Mounts {
@@ -46,8 +55,31 @@ impl Mounts {
             snapshots: volumes.keys().cloned().zip(snapshots).collect(),
             owner: Mutex::new(Some(owner)),
             idle: Mutex::default(),
-            mount_points: Mutex::default(),
+            mounted: Mutex::default(),
         })
+    }
+
+    /// Mounts a temporary plain image, from which the copy `name` gets its files.
+    pub(crate) async fn mount_file(&self, name: &str, image: PathBuf) -> io::Result<MountedImage> {
+        let mounter = self.mounter.as_ref();
+        let mounter = mounter.ok_or_else(|| io::Error::other(UNSUPPORTED))?;
+        let mounted = self.mount_point(mounter, &format!("{name}.import"));
+
+        let mounting = mounter.host().mount_image(image, mounted.dir.clone());
+        mounting.await.map_err(|error| {
+            io::Error::other(format!(
+                "cannot mount the image, which needs root, loop devices and an intact ext4: {error}"
+            ))
+        })?;
+        Ok(mounted)
+    }
+
+    fn mount_point(&self, mounter: &Arc<dyn Mounter>, name: &str) -> MountedImage {
+        MountedImage {
+            tasks: self.tasks.clone(),
+            mounter: Some(Arc::clone(mounter)),
+            dir: self.dir.join(EXPORTS).join(name),
+        }
     }
 
     async fn in_time<T>(
@@ -83,12 +115,12 @@ impl Images {
     pub(crate) async fn mount(&self, session: u64) -> Result<BTreeMap<String, PathBuf>, String> {
         let mut dirs = BTreeMap::new();
         for (name, snapshot) in &self.snapshots {
-            let dir = self
+            let mounted = self
                 .mounts
-                .dir
-                .join(EXPORTS)
-                .join(format!("{name}.{session}"));
-            lock(&self.mount_points).push(dir.clone());
+                .mount_point(&self.mounter, &format!("{name}.{session}"));
+            let dir = mounted.dir.clone();
+            lock(&self.mounted).push(mounted);
+
             let mounting = self.mounter.host().mount_snapshot(*snapshot, dir.clone());
             if let Err(error) = mounting.await {
                 return Err(self.failure(name).await.unwrap_or(error));
@@ -106,21 +138,21 @@ impl Images {
 
     /// Also ends the snapshots.
     pub(crate) async fn unmount(&self) {
-        let dirs = lock(&self.mount_points).clone();
-        for dir in dirs {
-            unmount(self.mounter.host(), dir).await;
+        let all = std::mem::take(&mut *lock(&self.mounted));
+        for mut mounted in all {
+            unmount(self.mounter.host(), mounted.dir.clone()).await;
+            mounted.mounter = None;
         }
-        lock(&self.mount_points).clear();
         *lock(&self.owner) = None;
     }
 }
 
-impl Drop for Images {
+impl Drop for MountedImage {
     fn drop(&mut self) {
-        for dir in std::mem::take(&mut *lock(&self.mount_points)) {
-            let mounter = Arc::clone(&self.mounter);
-            let unmounting = async move { unmount(mounter.host(), dir).await };
-            self.mounts.tasks.spawn(unmounting);
+        if let Some(mounter) = self.mounter.take() {
+            let dir = std::mem::take(&mut self.dir);
+            self.tasks
+                .spawn(async move { unmount(mounter.host(), dir).await });
         }
     }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! mounts/NAME.COPY         the volume's ext4, laid out like the directory of a local volume
 //! mounts/NAME.COPY/_data   what tasks see, so they never find `lost+found`
-//! exports/NAME.COPY.N      a snapshot of it, during an export
+//! exports/NAME.COPY.N      a snapshot of it, during an export; or an image that is imported
 //! ```
 //!
 //! Any access to such a mount can block for as long as the volume has no quorum. So mounts are
@@ -12,9 +12,10 @@
 //! The main loop publishes its tasks in the `table`, and reads back the state of their volumes: a
 //! task starts only while they are mounted, and is killed when a mount is lost. A `supervisor` for
 //! each volume starts and ends devices through the `mounter`. A `hold` keeps a volume mounted for
-//! other users; `images` are its snapshots. `space` limits how much it may hold. `storage` connects
-//! the storage process to managers.
+//! other users; `images` are its snapshots; `blank` writes an imported image. `space` limits how
+//! much it may hold. `storage` connects the storage process to managers.
 
+mod blank;
 mod hold;
 mod images;
 mod mounter;
@@ -23,9 +24,12 @@ mod storage;
 mod supervisor;
 mod table;
 
+pub(crate) use blank::BlankDevice;
 pub(crate) use hold::Hold;
-pub(crate) use images::Images;
-pub use mounter::{Device, DeviceConfig, DeviceState, Host, Mounter, Outcome, SnapshotId};
+pub(crate) use images::{Images, MountedImage};
+pub use mounter::{
+    Device, DeviceConfig, DeviceState, Host, Mounter, Outcome, RawDevice, SnapshotId,
+};
 
 use crate::files::volumes::MOUNTS;
 use crate::manager_client::outbox::Outbox;
@@ -120,9 +124,7 @@ impl Mounts {
     /// Takes over the devices of earlier runs. The tasks must be set before, or the devices would
     /// seem unused.
     pub(crate) fn adopt(&self) {
-        if let Some(mounter) = self.mounter.clone()
-            && !self.table.borrow().is_adopted
-        {
+        if let Some(mounter) = self.mounter.clone() {
             self.tasks.spawn(self.clone().adopt_devices(mounter));
         }
     }
@@ -217,10 +219,9 @@ impl Mounts {
 
     /// The worker must have stopped, or it would start the process again.
     pub(crate) async fn stop_storage(&self) {
-        if let Some(mounter) = &self.mounter
-            && mounter.host().has_storage()
-        {
-            images::unmount_all(self, mounter.host()).await;
+        let Some(mounter) = &self.mounter else { return };
+        images::unmount_all(self, mounter.host()).await;
+        if mounter.host().has_storage() {
             mounter.host().stop_storage().await;
         }
     }
@@ -231,7 +232,12 @@ impl Mounts {
     }
 
     async fn adopt_devices(self, mounter: Arc<dyn Mounter>) {
+        // Also without a storage process: an image may have been mounted for a local volume.
         images::unmount_all(&self, mounter.host()).await;
+        if self.table.borrow().is_adopted {
+            return;
+        }
+
         let devices = loop {
             match mounter.host().devices().await {
                 Ok(devices) => break devices,

@@ -49,6 +49,18 @@ pub trait Mounter: Send + Sync {
         snapshot: SnapshotId,
         request: &'a segments::Request,
     ) -> BoxFuture<'a, Result<Bytes, String>>;
+
+    /// Attaches a new copy without mounting it, and discards all its blocks. None if it is
+    /// formatted. Waits for a quorum without limit.
+    fn attach_blank(&self, group: GroupId, size_bytes: u64) -> Outcome<Option<Box<dyn RawDevice>>>;
+}
+
+/// A volume that is attached but not mounted. Dropping it abandons what was written.
+pub trait RawDevice: Send + Sync {
+    fn write(&self, offset: u64, data: Bytes) -> Outcome<()>;
+
+    /// Commits all writes, then marks the volume as formatted, and detaches it.
+    fn finish(&self) -> Outcome<()>;
 }
 
 /// The snapshot of one volume in the storage process.
@@ -69,6 +81,9 @@ pub trait Host: Send + Sync {
     /// Starts the storage process unless it runs, and returns the address of its control socket.
     /// The process outlives the worker.
     fn start_storage(&self) -> Outcome<(rt::Net, String)>;
+
+    /// Where the storage process serves devices, on the same network.
+    fn devices_address(&self) -> String;
 
     /// Takes a bounded time.
     fn stop_storage(&self) -> BoxFuture<'static, ()>;

@@ -14,7 +14,7 @@ use worker_protocol::volume::{Action, Progress, Request};
 
 /// The loop ends after this time without a request. The other side of a copy may wait half as long
 /// for its mount.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Dedicated {
     pub(super) clock: Clock,
@@ -117,8 +117,9 @@ fn carry_out(
             let checksum = checksum::of_tree(&copies.volume(name).join(FILES))?;
             Ok((Progress::COMPLETE, checksum.to_le_bytes().to_vec().into()))
         }
-        Action::Delete | Action::Snapshot(_) | Action::SuspendChecks => {
-            Err(ErrorKind::Unsupported.into())
-        }
+        Action::Delete
+        | Action::WriteImage { .. }
+        | Action::Snapshot(_)
+        | Action::SuspendChecks => Err(ErrorKind::Unsupported.into()),
     }
 }

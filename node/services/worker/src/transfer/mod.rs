@@ -2,7 +2,8 @@
 //!
 //! One loop serves all requests, one at a time. A new copy is unpacked beside the place of its
 //! files, and gets their name when it is durable. Sessions are only in memory. Replicated
-//! volumes and each `checksum` get a `dedicated` loop instead.
+//! volumes and each `checksum` get a `dedicated` loop instead, and so does the import of each
+//! block `image`, which arrives as `records`.
 //!
 //! `pack` and `unpack` convert between a directory and a tar archive, part by part. The library's
 //! reader and writer would each block a thread for a whole archive, so only its headers are used.
@@ -18,14 +19,17 @@ mod dedicated;
 mod destination;
 #[cfg(test)]
 mod hostile_tests;
+mod image;
 mod pack;
 mod pax;
+mod records;
 mod sparse;
+mod staged;
 #[cfg(test)]
 mod tests;
 mod unpack;
 
-use crate::files::size_limit::{SizeLimits, image};
+use crate::files::size_limit::{self, SizeLimits};
 use crate::files::space::{Disk, shortages};
 use crate::files::volumes::{self, CLOSED_MODE, FILES, IMPORTED, MOUNTS};
 use crate::mounts::Mounts;
@@ -34,6 +38,7 @@ use base::error::{Code, Error};
 use base::sync::lock;
 use bytes::Bytes;
 use dedicated::Dedicated;
+use image::ImageImport;
 pub(crate) use pack::{Packer, Piece};
 use rt::{Clock, Env, TaskGroup};
 use std::collections::{BTreeMap, VecDeque};
@@ -62,8 +67,8 @@ type Job = (Request, Bytes, oneshot::Sender<io::Result<Answer>>);
 /// A handle for requests to the loop.
 pub(crate) struct Transfers {
     jobs: mpsc::Sender<Job>,
-    /// By directory name.
-    dedicated: Mutex<BTreeMap<String, mpsc::Sender<Job>>>,
+    /// By directory name, and whether the loop imports an image.
+    dedicated: Mutex<BTreeMap<(String, bool), mpsc::Sender<Job>>>,
     env: Env,
     tasks: TaskGroup,
     limits: SizeLimits,
@@ -97,28 +102,46 @@ impl Transfers {
     }
 
     fn queue_for(&self, request: &Request) -> mpsc::Sender<Job> {
-        if request.replicated.is_none() && !matches!(request.action, Action::Checksum { .. }) {
+        let is_image = matches!(request.action, Action::WriteImage { .. });
+        let is_slow = is_image || matches!(request.action, Action::Checksum { .. });
+        if request.replicated.is_none() && !is_slow {
             return self.jobs.clone();
         }
+
         let mut queues = lock(&self.dedicated);
         queues.retain(|_, jobs| !jobs.is_closed());
-        let jobs = queues.entry(request.dir.clone()).or_insert_with(|| {
-            let (jobs, queue) = mpsc::channel(QUEUE_LEN_MAX);
-            let io_thread = self.env.io_threads.open("volume");
+        let entry = queues.entry((request.dir.clone(), is_image));
+        entry.or_insert_with(|| self.start_loop(is_image)).clone()
+    }
+
+    fn start_loop(&self, is_image: bool) -> mpsc::Sender<Job> {
+        let (jobs, queue) = mpsc::channel(QUEUE_LEN_MAX);
+        let (clock, mounts) = (self.env.clock.clone(), self.mounts.clone());
+        let limits = SizeLimits {
+            io_thread: self.env.io_threads.open("volume"),
+            ..self.limits.clone()
+        };
+
+        if is_image {
+            let import = ImageImport {
+                clock,
+                mounts,
+                limits,
+                local: self.jobs.clone(),
+                state: image::State::New,
+            };
+            self.tasks.spawn(import.serve(queue));
+        } else {
             let dedicated = Dedicated {
-                clock: self.env.clock.clone(),
-                mounts: self.mounts.clone(),
-                limits: SizeLimits {
-                    io_thread,
-                    ..self.limits.clone()
-                },
+                clock,
+                mounts,
+                limits,
                 hold: None,
                 copies: Copies::default(),
             };
             self.tasks.spawn(dedicated.serve(queue));
-            jobs
-        });
-        jobs.clone()
+        }
+        jobs
     }
 }
 
@@ -189,10 +212,11 @@ async fn serve(mut queue: mpsc::Receiver<Job>, clock: Clock, limits: SizeLimits)
             let result = prepared.and_then(|()| match action {
                 Action::Read(read) => copies.read(&name, read, now_ms),
                 Action::Write(write) => Ok((copies.write(&name, write, &part)?, Bytes::new())),
-                // See `snapshot` and `dedicated`.
-                Action::Snapshot(_) | Action::SuspendChecks | Action::Checksum { .. } => {
-                    Err(ErrorKind::Unsupported.into())
-                }
+                // See `snapshot`, `dedicated` and `image`.
+                Action::Snapshot(_)
+                | Action::WriteImage { .. }
+                | Action::SuspendChecks
+                | Action::Checksum { .. } => Err(ErrorKind::Unsupported.into()),
                 Action::Delete => copies
                     .delete(&name)
                     .map(|()| (Progress::COMPLETE, Bytes::new())),
@@ -360,7 +384,8 @@ impl Copies {
         self.imports.remove(name);
         self.exports.retain(|export| export.name != name);
         let (volume, all) = (self.volume(name), self.dir.join("volumes"));
-        unless_missing(fs::remove_file(image(&volume)))?;
+        unless_missing(fs::remove_file(size_limit::image(&volume)))?;
+        unless_missing(fs::remove_file(staged::path_of(&volume)))?;
         if let Some(mount) = tree::remove(&volume)? {
             tracing::warn!(volume = name, ?mount, "mounted files are not deleted");
         }

@@ -105,6 +105,10 @@ impl Host for LocalHost {
         })
     }
 
+    fn devices_address(&self) -> String {
+        self.storage.devices_socket()
+    }
+
     fn stop_storage(&self) -> BoxFuture<'static, ()> {
         let storage = self.storage.clone();
         Box::pin(async move {
