@@ -264,8 +264,8 @@ pub enum Content {
     Events,
     /// Metrics in the Prometheus text format.
     Metrics,
-    /// A profile in the format of `pprof`.
-    Pprof,
+    /// Arbitrary bytes.
+    Bytes,
 }
 
 /// The type of a request body.
@@ -297,7 +297,7 @@ pub struct Stored<T>(PhantomData<T>);
 /// A response that is JSON or the raw value, as the client prefers.
 pub struct JsonOrBytes<T>(PhantomData<T>);
 
-/// A request body of arbitrary bytes.
+/// A body of arbitrary bytes.
 pub struct Raw;
 
 /// A response of server-sent events.
@@ -305,9 +305,6 @@ pub struct Events;
 
 /// A response with metrics.
 pub struct Metrics;
-
-/// A profile in the format of `pprof`.
-pub struct Pprof;
 
 fn to_json<T: Serialize>(value: &T) -> Bytes {
     let json = serde_json::to_vec(value);
@@ -392,11 +389,11 @@ impl Response for Events {
     }
 }
 
-impl Response for Pprof {
+impl Response for Raw {
     type Value = Bytes;
     const KIND: ResponseKind = ResponseKind {
         statuses: &[200],
-        content: Content::Pprof,
+        content: Content::Bytes,
     };
 
     fn decode(body: &Bytes) -> Result<Bytes, Error> {

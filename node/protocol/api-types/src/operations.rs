@@ -39,8 +39,8 @@ use crate::logs::{KeptLogsResponse, LogsAnswer};
 use crate::machines::{SyncAnswer, SyncRequest};
 use crate::nodes::{LabelsRequest, NodeAnswer, NodesAnswer, WorkerTasksAnswer};
 use crate::operation::{
-    Class, Created, Events, ExtraPermission, Json, JsonOrBytes, Metrics, Operation, Optional,
-    Pprof, Raw, Request, Response, Role, Route, Stored,
+    Class, Created, Events, ExtraPermission, Json, JsonOrBytes, Metrics, Operation, Optional, Raw,
+    Request, Response, Role, Route, Stored,
 };
 use crate::params::*;
 use crate::quotas::{QuotaRequest, QuotasAnswer};

@@ -45,6 +45,10 @@ pub struct Request {
     pub pass: i32,
     #[prost(oneof = "Action", tags = "2, 3, 4")]
     pub action: Option<Action>,
+    /// The live pass may be repeated, so that less has changed when the writers are frozen. Its
+    /// rounds are counted from zero, and each begins when the previous one was read to its end.
+    #[prost(uint32, tag = "5")]
+    pub round: u32,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -116,7 +120,8 @@ pub struct Key {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Contents {
-    /// For the first of the wanted segments, and for as many more as fit.
+    /// For the first of the wanted segments, and for as many more as fit. Empty while the worker
+    /// is still reading: the reader repeats its request.
     #[prost(message, repeated, tag = "1")]
     pub segments: Vec<Chunks>,
 }
@@ -142,6 +147,7 @@ impl Request {
         Request {
             pass: pass.into(),
             action: Some(action),
+            round: 0,
         }
     }
 }

@@ -44,6 +44,11 @@ pub enum Action {
     /// Deletes the copy for good, when no task has it.
     Delete,
     Snapshot(Snapshot),
+    /// Reads the copy for a backup, in the session of a [`Snapshot`]. The parts are the messages of
+    /// [`crate::segments`]. Workers of 0.2 refuse this.
+    Segments {
+        session: u64,
+    },
     /// The copy's writers are frozen on another worker. The part is a JSON list of the tasks whose
     /// health checks pause for a few seconds.
     SuspendChecks,

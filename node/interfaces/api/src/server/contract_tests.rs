@@ -269,8 +269,8 @@ async fn every_documented_request_gets_a_documented_response() {
     world.add_brokers();
     let document = super::openapi::document();
     for route in ROUTES {
-        // Only the program has a profiler.
-        if let Content::Events | Content::Pprof = route.response.content {
+        // Only the program has a profiler, and only a worker has segments.
+        if let Content::Events | Content::Bytes = route.response.content {
             continue;
         }
         if matches!(route.id, Id::IssueSignedToken | Id::IssueCertificate) {

@@ -192,6 +192,7 @@ handlers! {
     PromoteVolume => volumes::promote,
     StartExport => volumes::start_export,
     ReadExport => volumes::read_export,
+    ReadSegments => volumes::read_segments,
     ShowSeed => volumes::seeds::show,
     StartImport => volumes::start_import,
     WriteImport => volumes::write_import,

@@ -214,7 +214,7 @@ fn responses(route: &Route, schemas: &mut SchemaGenerator) -> Value {
             content
         }
         Content::Events => json!({ "text/event-stream": { "schema": event() } }),
-        Content::Pprof => json!({ "application/octet-stream": {} }),
+        Content::Bytes => json!({ "application/octet-stream": {} }),
         Content::Metrics => json!({ "text/plain": { "schema": { "type": "string" } } }),
     };
     let headers = route.params();

@@ -4,15 +4,18 @@ use crate::Api;
 use crate::services::logs::{self, Clusters, WorkerRequest};
 use api_types::exec::INCARNATION_HEADER;
 use base::error::{Code, Error};
+use base::feature_level::V0_3;
 use base::sync::lock;
 use base::types::{TaskId, WorkerId};
 use bytes::Bytes;
 use fleet::Fleet;
+use prost::Message;
 use rand_core::Rng;
 use scheduler::model::{Status, Transfer, Volume};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use worker_protocol::assignment::{Attachment, volume_dir};
+use worker_protocol::segments::{self, Listing};
 use worker_protocol::volume::{
     ARCHIVE_END, Action, PATH, Progress, Read, Request, Snapshot, Write, decode, encode,
 };
@@ -110,6 +113,55 @@ pub(super) async fn read(
     };
     let request = for_volume(fleet, volume, Action::Read(read))?;
     ask(api, fleet, worker, &request, b"").await
+}
+
+pub(super) async fn read_segments(
+    api: &Api,
+    fleet: &Fleet,
+    volume: &Volume,
+    session: u64,
+    request: &segments::Request,
+) -> Result<(Progress, Bytes), Error> {
+    let Some(worker) = volume.worker.filter(|_| volume.copy.is_some()) else {
+        return read_unused(volume, request);
+    };
+
+    let head = for_volume(fleet, volume, Action::Segments { session })?;
+    let asked = ask(api, fleet, worker, &head, &request.encode_to_vec()).await;
+    let release = fleet
+        .worker_details
+        .get(&worker)
+        .map(|details| &details.release);
+    match asked {
+        // The worker cannot decode the action.
+        Err(error)
+            if error.code == Code::InvalidArgument
+                && release.is_some_and(|release| !release.reads(V0_3)) =>
+        {
+            let name = fleet.view.worker_name(worker);
+            let message = format!("worker {name} is too old for this backup: upgrade it");
+            Err(Error::new(Code::Conflict, message))
+        }
+        asked => asked,
+    }
+}
+
+/// A volume that no task has used yet is an archive without segments.
+fn read_unused(volume: &Volume, request: &segments::Request) -> Result<(Progress, Bytes), Error> {
+    let conflict = |why| Error::new(Code::Conflict, why);
+    volume.check_has_files().map_err(conflict)?;
+
+    let listing = Listing {
+        is_last: true,
+        ..Listing::default()
+    };
+    match request.action {
+        Some(segments::Action::List(0)) => {
+            Ok((Progress::default(), listing.encode_to_vec().into()))
+        }
+        Some(segments::Action::Release(())) => Ok(Default::default()),
+        _ => Err(Error::new(Code::NotFound, "the export has ended")),
+    }
 }
 
 /// Fails with `not_found` if the worker lacks earlier parts.

@@ -9,6 +9,7 @@ pub(crate) mod transfers;
 use crate::access::stacks::Visibility;
 use crate::access::{caller_grants, forbidden};
 use crate::server::lists::{is_called, page};
+use crate::server::reply::content_response;
 use crate::server::request::{ApiRequest, invalid, not_found};
 use crate::services::responses::{VolumeUsers, volume_info};
 use api_types::header::WriteHeader;
@@ -19,13 +20,17 @@ use api_types::volumes::{
     ArchivePart, ArchiveStarted, ArchiveWritten, ConvertVolumeRequest, ImportRequest, MoveRequest,
     MoveStarted, PromoteVolumeRequest, VolumeAnswer, VolumeInfo, VolumeRequest, VolumesAnswer,
 };
+use axum::response::Response;
 use base::error::{Code, Error};
 use base::types::TaskId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use fleet::{Command, Fleet};
+use http::StatusCode;
 use identity::permissions::{Grants, Kind};
+use prost::Message;
 use scheduler::model::{Transfer, Volume};
+use worker_protocol::segments::{self, CONTENTS_BYTES, SEGMENT_BYTES_MAX};
 use worker_protocol::volume::{PART_BYTES_MAX, Read, Snapshot, Write};
 
 /// The default and the highest value of [`MAX_PAUSE_MS`].
@@ -164,6 +169,27 @@ pub(crate) async fn read_export(call: ApiRequest) -> Result<ArchivePart, Error> 
         changed_files: progress.changed_files,
         pause_ms: progress.pause_ms,
     })
+}
+
+pub(crate) async fn read_segments(call: ApiRequest) -> Result<Response, Error> {
+    let request = segments::Request::decode(call.body.clone());
+    let request =
+        request.map_err(|error| invalid(format!("the body is not a request: {error}")))?;
+    call.reserve(CONTENTS_BYTES + SEGMENT_BYTES_MAX).await?;
+
+    let (cluster, _) = call.cluster().await?;
+    let volume = find(&call, &cluster.fleet)?;
+    let session = call.required(&ARCHIVE);
+    let reading = files::read_segments(&call.api, &cluster.fleet, volume, session, &request);
+    let (progress, body) = reading.await?;
+    if progress.is_frozen {
+        files::suspend_checks(&call.api, &cluster.fleet, volume).await;
+    }
+    Ok(content_response(
+        StatusCode::OK,
+        "application/octet-stream",
+        body,
+    ))
 }
 
 pub(crate) async fn start_import(

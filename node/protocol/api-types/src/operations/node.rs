@@ -33,11 +33,11 @@ macro_rules! node_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     ShowProfile: GET "/v1/admin/profile" -> Json<ProfileAnswer>,
         Node, Admin, [PROFILE_MS], [Conflict, ShuttingDown];
     /// Samples the stacks of this node's busy threads, for `pprof`. One profile runs at a time.
-    ShowCpuProfile: GET "/debug/pprof/profile" -> Pprof,
+    ShowCpuProfile: GET "/debug/pprof/profile" -> Raw,
         Node, Admin, [PROFILE_SECONDS], [Conflict, ShuttingDown];
     /// Returns a heap profile of this node, for `pprof`. The node must have been started with the
     /// environment variable `PPROF_ALLOC_SAMPLE_RATE` set, for example to 524288.
-    ShowHeapProfile: GET "/debug/pprof/heap" -> Pprof,
+    ShowHeapProfile: GET "/debug/pprof/heap" -> Raw,
         Node, Admin, [], [Conflict, ShuttingDown];
     /// Returns this document.
     ShowOpenapi: GET "/openapi.json" -> Json<serde_json::Value>,

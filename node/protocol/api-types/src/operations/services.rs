@@ -268,6 +268,10 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns the next chunk of an export, or repeats the previous one.
     ReadExport: GET "/v1/volumes/{name}/exports/{id}" -> Json<ArchivePart>,
         Read, Operate(Volume), [VOLUME, ARCHIVE, FROM_OFFSET], [NotFound, Conflict, Unreachable];
+    /// Reads an export incrementally, for a backup. The bodies are protobuf messages that may
+    /// change between releases. The request is safe to retry.
+    ReadSegments: POST "/v1/volumes/{name}/exports/{id}/segments" (Raw) -> Raw,
+        Read, Operate(Volume), [VOLUME, ARCHIVE], [NotFound, Conflict, Unreachable];
     /// Returns the files with which a directory of a project has seeded a volume.
     ShowSeed: GET "/v1/volumes/{name}/seed" -> Json<SeedResponse>,
         Read, Operate(Volume), [VOLUME], [NotFound];

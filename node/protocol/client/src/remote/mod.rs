@@ -196,6 +196,12 @@ impl Remote {
         json_of(&sending.await?, writes)
     }
 
+    /// Sends a request to the cluster. Returns the body of the response as it is.
+    pub async fn send_raw(&self, request: impl Into<ClientRequest>) -> Result<Bytes, ApiError> {
+        let sending = Box::pin(self.client.send(self.prepare(request)));
+        Ok(sending.await?.body)
+    }
+
     /// Opens an event stream.
     pub async fn follow(&self, request: impl Into<ClientRequest>) -> Result<Stream, ApiError> {
         Box::pin(self.client.stream(&self.prepare(request))).await

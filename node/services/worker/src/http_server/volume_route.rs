@@ -8,6 +8,8 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use identity::Peer;
+use prost::Message;
+use worker_protocol::segments;
 use worker_protocol::volume::{Action, PART_BYTES_MAX, Progress, Request, decode, encode};
 
 const BODY_BYTES_MAX: usize = PART_BYTES_MAX + 1024;
@@ -30,6 +32,14 @@ pub(super) async fn serve(
                 .add(request.dir, request.replicated, snapshot)
                 .await?;
             return Ok(encode(&Progress::default(), b"").into());
+        }
+        Action::Segments { session } => {
+            let wanted = segments::Request::decode(part).map_err(|_| invalid())?;
+            let serving = server
+                .snapshots
+                .serve_segments(request.dir, session, wanted);
+            let (progress, part) = serving.await?;
+            return Ok(encode(&progress, &part).into());
         }
         Action::SuspendChecks => {
             let tasks = serde_json::from_slice(part).map_err(|_| invalid())?;

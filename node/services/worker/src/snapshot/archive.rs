@@ -1,10 +1,15 @@
 //! The archive of one volume in a snapshot. All of this runs on an I/O thread.
 
-use super::spool::{Check, Spool};
+use super::changes::{Changes, out_of_order};
+use super::segmenter::Stamps;
+use super::spool::Spool;
+use super::staging::{Check, Staging};
 use crate::transfer::{Packer, interrupted, open_mounted_packer, open_packer};
 use bytes::Bytes;
+use prost::Message;
 use std::io;
 use std::path::{Path, PathBuf};
+use worker_protocol::segments::{self, Action, Pass};
 use worker_protocol::volume::{PART_BYTES_MAX, Progress};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -15,13 +20,18 @@ pub(super) struct Archive {
     /// The mount point, if the volume is replicated.
     pub(super) mount: Option<PathBuf>,
     source: Source,
-    /// For a repeated request.
+    /// For a repeated request of an export.
     last: (Progress, Bytes),
+    /// The same for a backup.
+    last_segments: Option<(segments::Request, Bytes)>,
 }
 
 enum Source {
     None,
     Spool(Spool),
+    Changes(Box<Changes>),
+    /// A backup needs nothing more.
+    Released,
     /// A mounted image, which nobody writes to.
     Image(Box<Packer>),
     /// The volume itself. Its archive must have the `expected` checksum of an earlier pass.
@@ -41,6 +51,7 @@ impl Archive {
             mount: None,
             source: Source::None,
             last: Default::default(),
+            last_segments: None,
         }
     }
 
@@ -58,8 +69,7 @@ impl Archive {
 
     pub(super) fn first_pass(&mut self, check: Check<'_>) -> io::Result<()> {
         let packer = self.packer()?;
-        let local = self.worker_dir.join("volumes").join(&self.name);
-        let mut spool = Spool::create(self.mount.as_ref().unwrap_or(&local))?;
+        let mut spool = Spool::new(Staging::create(&self.dir())?);
         spool.check_fits(packer, check)?;
         spool.first_pass(self.packer()?, check)?;
         self.source = Source::Spool(spool);
@@ -67,8 +77,99 @@ impl Archive {
     }
 
     pub(super) fn final_pass(&mut self, check: Check<'_>) -> io::Result<()> {
+        if matches!(self.source, Source::None | Source::Released) {
+            return Ok(());
+        }
         let packer = self.packer()?;
-        self.with_spool(|spool| spool.final_pass(packer, check))
+        match &mut self.source {
+            Source::Spool(spool) => spool.final_pass(packer, check),
+            Source::Changes(changes) => changes.final_pass(packer, check),
+            _ => Ok(()),
+        }
+    }
+
+    /// The final pass of a backup for which nothing is frozen.
+    pub(super) fn final_pass_unfrozen(&mut self, check: Check<'_>) -> io::Result<()> {
+        if !matches!(self.source, Source::Changes(_)) {
+            return Ok(());
+        }
+        let packer = self.packer()?;
+        self.changes()?.final_pass_unfrozen(packer, check)
+    }
+
+    /// Returns the encoded response to a request of a backup. `now_ms` is the wall clock.
+    pub(super) fn serve_segments(
+        &mut self,
+        request: segments::Request,
+        seed: u64,
+        now_ms: u64,
+    ) -> io::Result<Bytes> {
+        if let Some((last, response)) = &self.last_segments
+            && *last == request
+        {
+            return Ok(response.clone());
+        }
+
+        let round = (request.pass() == Pass::Live).then_some(request.round);
+        if let Some(round) = round
+            && request.action == Some(Action::List(0))
+        {
+            self.begin_round(round, seed, now_ms)?;
+        }
+        let changes = self.changes()?;
+        let response = match &request.action {
+            _ if changes.round() != round => Err(out_of_order()),
+            Some(Action::List(position)) => changes
+                .list(*position)
+                .map(|listing| listing.encode_to_vec()),
+            Some(Action::Read(read)) => changes.read(read).map(|contents| contents.encode_to_vec()),
+            Some(Action::Release(())) | None => Err(out_of_order()),
+        };
+
+        // A request that has failed in another way may have consumed a part of the inventory.
+        if response
+            .as_ref()
+            .is_err_and(|error| error.kind() != io::ErrorKind::InvalidData)
+        {
+            self.finish();
+        }
+        let response = Bytes::from(response?);
+        self.last_segments = Some((request, response.clone()));
+        Ok(response)
+    }
+
+    /// Does nothing unless `round` is the next one.
+    fn begin_round(&mut self, round: u32, seed: u64, now_ms: u64) -> io::Result<()> {
+        let next = match &self.source {
+            Source::None => Some(0),
+            Source::Changes(changes) => changes.round().map(|current| current + 1),
+            _ => None,
+        };
+        if next != Some(round) {
+            return Ok(());
+        }
+
+        let dir = self.dir();
+        let stamps = Stamps::after_sync(&dir, seed, now_ms);
+        let packer = self.packer()?;
+        if round > 0 {
+            return self.changes()?.next_round(packer, stamps);
+        }
+        let changes = Changes::new(Staging::create(&dir)?, packer, stamps);
+        self.source = Source::Changes(Box::new(changes));
+        Ok(())
+    }
+
+    fn changes(&mut self) -> io::Result<&mut Changes> {
+        match &mut self.source {
+            Source::Changes(changes) => Ok(changes),
+            _ => Err(interrupted()),
+        }
+    }
+
+    fn dir(&self) -> PathBuf {
+        let local = || self.worker_dir.join("volumes").join(&self.name);
+        self.mount.clone().unwrap_or_else(local)
     }
 
     /// Does without a staging copy, for files that nobody should be writing. If two passes find the
@@ -87,23 +188,39 @@ impl Archive {
         Ok(())
     }
 
-    pub(super) fn with_spool(
-        &mut self,
-        work: impl FnOnce(&mut Spool) -> io::Result<()>,
-    ) -> io::Result<()> {
+    /// Makes the staged data durable.
+    pub(super) fn seal(&mut self) -> io::Result<()> {
         match &mut self.source {
-            Source::Spool(spool) => work(spool),
-            Source::None | Source::Image(_) | Source::Volume { .. } => Ok(()),
+            Source::Spool(spool) => spool.seal(),
+            Source::Changes(changes) => changes.seal(),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if the tasks need the space of the staged data.
+    pub(super) fn check_space(&self) -> io::Result<()> {
+        match &self.source {
+            Source::Spool(spool) => spool.check_space(),
+            Source::Changes(changes) => changes.check_space(),
+            _ => Ok(()),
         }
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        self.last.0.is_complete
+        self.last.0.is_complete || matches!(self.source, Source::Released)
+    }
+
+    /// Ends the part of this volume in a backup.
+    pub(super) fn finish(&mut self) {
+        self.source = Source::Released;
+        self.last_segments = None;
     }
 
     /// Frees the staging copy. That can take seconds.
     pub(super) fn release(&mut self) {
-        self.source = Source::None;
+        if !matches!(self.source, Source::Released) {
+            self.source = Source::None;
+        }
     }
 
     /// Returns the next part, or the last one again.
@@ -129,7 +246,7 @@ impl Archive {
 
     fn next_part(&mut self) -> io::Result<(Vec<u8>, bool)> {
         match &mut self.source {
-            Source::None => Err(interrupted()),
+            Source::None | Source::Changes(_) | Source::Released => Err(interrupted()),
             Source::Spool(spool) => Ok((spool.next_part(PART_BYTES_MAX)?, spool.has_ended())),
             Source::Image(packer) => Ok((packer.next_part(PART_BYTES_MAX)?, packer.has_ended())),
             Source::Volume {

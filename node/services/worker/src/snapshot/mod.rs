@@ -1,25 +1,35 @@
-//! Crash-consistent exports: archives of several volumes at one point in time.
+//! Crash-consistent exports and backups: several volumes at one point in time.
 //!
-//! A session collects volumes, and its first read takes the snapshot:
+//! A `session` collects volumes, and takes their snapshot in these steps:
 //!
-//! 1. A first pass fills a staging copy (`spool`) for each `archive`, while the tasks run.
+//! 1. A first pass runs beside the tasks. An export copies each `archive` to a `spool`. A `backup`
+//!    takes what it lacks straight from the files (`changes`).
 //! 2. The `gate` closes for new processes, and the health checks of the `writers` are suspended.
-//! 3. The writers are frozen, a final pass completes the copies, and the writers are thawed.
-//! 4. The client reads the copies at its own pace.
+//! 3. The writers are frozen, a final pass puts what differs into a `staging` file, and the writers
+//!    are thawed.
+//! 4. The client reads the rest at its own pace.
 //!
-//! A dump needs none of this: it is read twice, and must not differ. Replicated volumes need no
-//! freeze either: the storage process makes images of them. Only together with a local volume, or
-//! if that fails, do they take the steps above.
+//! A dump needs no freeze: it is read twice, and must not differ. Replicated volumes need none
+//! either, because the storage process takes their snapshots. They are frozen only together with a
+//! local volume, or if an export cannot mount such a snapshot.
 //!
 //! A client never holds a freeze, and sessions are only in memory.
 
 mod archive;
+mod backup;
+mod changes;
+#[cfg(test)]
+mod changes_tests;
 pub(crate) mod gate;
+mod inventory;
+mod segmenter;
+mod session;
 mod spool;
+mod staging;
 pub(crate) mod writers;
 
 use crate::files::size_limit::SizeLimits;
-use crate::mounts::{Hold, Images, Mounts};
+use crate::mounts::Mounts;
 use crate::task::types::millis;
 use crate::transfer::{api_error, interrupted};
 use archive::Archive;
@@ -27,12 +37,12 @@ use base::error::{Code, Error};
 use base::sync::lock;
 use base::types::TaskId;
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use gate::Dirs;
+use rand_core::Rng;
 use rt::io_thread::IoThreads;
-use rt::{Clock, Env, Instant, IoThread, TaskGroup};
-use spool::{Check, Spool};
+use rt::{Clock, Env, TaskGroup};
+use session::{Phase, Session};
+use staging::Check;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -58,8 +68,6 @@ const WAITING_IDLE_MAX: Duration = Duration::from_secs(30);
 /// How often staging copies are checked against the free space.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-type Archives = BTreeMap<String, Archive>;
-
 pub(crate) struct Snapshots {
     clock: Clock,
     tasks: TaskGroup,
@@ -70,40 +78,9 @@ pub(crate) struct Snapshots {
     sessions: Mutex<BTreeMap<u64, Arc<Session>>>,
     /// One snapshot at a time: two could have a writer in common, and would prolong each other.
     turn: tokio::sync::Mutex<()>,
-}
-
-struct Session {
-    id: u64,
-    clock: Clock,
-    /// The volume directory with which it began.
-    first_dir: String,
-    is_dump: bool,
-    pause_max: Duration,
-    last_request: Mutex<Instant>,
-    phase: watch::Sender<Phase>,
-    io_thread: IoThread,
-    /// Locked only on the I/O thread.
-    archives: Mutex<Archives>,
-    /// Those of its volumes that are replicated.
-    replicated: Mutex<BTreeMap<String, Attachment>>,
-    /// Their mounts, for as long as the session reads from them.
-    holds: Mutex<Vec<Arc<Hold>>>,
-    images: Mutex<Option<Arc<Images>>>,
-}
-
-#[derive(Clone)]
-enum Phase {
-    Collecting,
-    Copying,
-    Freezing,
-    Ready {
-        pause_ms: u64,
-    },
-    /// All was read. Requests for the last parts may still be repeated.
-    Complete {
-        pause_ms: u64,
-    },
-    Failed(Error),
+    /// Part of the fingerprints of files. It is new for each process, because a power loss can keep
+    /// a write and lose its timestamp. The next backup then reads all files again.
+    seed: u64,
 }
 
 impl Snapshots {
@@ -123,6 +100,7 @@ impl Snapshots {
             mounts,
             sessions: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
+            seed: env.rngs.stream("file fingerprints").next_u64() ^ env.clock.wall_ms(),
         })
     }
 
@@ -163,20 +141,7 @@ impl Snapshots {
 
     pub(crate) async fn read(&self, name: String, read: Read) -> Result<(Progress, Bytes), Error> {
         let session = self.session(read.session)?;
-        session.phase.send_if_modified(|phase| {
-            let is_first = matches!(phase, Phase::Collecting);
-            if is_first {
-                *phase = Phase::Copying;
-            }
-            is_first
-        });
-        // The manager must learn of a freeze at once, to tell the other workers.
-        let is_unchanged: fn(&Phase) -> bool = match *session.phase.borrow() {
-            Phase::Freezing => |phase| matches!(phase, Phase::Freezing),
-            _ => |phase| matches!(phase, Phase::Copying),
-        };
-        let waiting = session.wait_while(WAIT_MAX, is_unchanged);
-        let pause_ms = match waiting.await {
+        let pause_ms = match session.await_snapshot().await {
             Phase::Collecting | Phase::Copying => return Ok(Default::default()),
             Phase::Freezing => {
                 let progress = Progress {
@@ -235,8 +200,10 @@ impl Snapshots {
         let of_volume = sessions.values().filter(|session| session.first_dir == dir);
         let is_volume_full = of_volume.count() >= VOLUME_SESSIONS_MAX;
         if is_volume_full || sessions.len() >= SESSIONS_MAX {
-            let is_ready =
-                |session: &Session| matches!(*session.phase.borrow(), Phase::Ready { .. });
+            let is_ready = |session: &Session| match *session.phase.borrow() {
+                Phase::Collecting => session.is_backup(),
+                ref phase => matches!(phase, Phase::Ready { .. }),
+            };
             let spare = sessions.iter().filter(|(_, session)| {
                 let is_busy = matches!(*session.phase.borrow(), Phase::Copying | Phase::Freezing);
                 let is_in_use = is_ready(session) && session.check_idle(WAITING_IDLE_MAX).is_ok();
@@ -255,6 +222,7 @@ impl Snapshots {
             clock: self.clock.clone(),
             first_dir: dir.to_owned(),
             is_dump: request.is_dump,
+            is_backup: false.into(),
             pause_max: Duration::from_millis(request.pause_max_ms),
             last_request: Mutex::new(self.clock.now()),
             phase: watch::Sender::new(Phase::Collecting),
@@ -290,14 +258,19 @@ impl Snapshots {
 
     /// Returns when the staging copies are no longer needed, or must give way.
     async fn serve(&self, session: &Arc<Session>) -> io::Result<()> {
-        let waiting = session.wait_while(IDLE_MAX, |phase| matches!(phase, Phase::Collecting));
-        if !matches!(waiting.await, Phase::Copying) {
-            session
-                .phase
-                .send_replace(Phase::Failed(api_error(&interrupted())));
-            return Ok(());
+        // The live pass of a backup may take hours.
+        let is_collecting = |phase: &Phase| matches!(phase, Phase::Collecting);
+        loop {
+            match session.wait_while(WAITING_IDLE_MAX, is_collecting).await {
+                Phase::Copying => break,
+                Phase::Collecting => session.check_idle(IDLE_MAX)?,
+                _ => return Ok(()), // It was replaced.
+            }
         }
-        let pause_ms = if self.take_images(session).await? {
+
+        let pause_ms = if session.is_backup() {
+            self.take_for_backup(session).await?
+        } else if self.take_images(session).await? {
             0
         } else {
             self.take(session).await?
@@ -320,15 +293,29 @@ impl Snapshots {
         session.while_mounted(reading).await
     }
 
-    /// Mounts the session's replicated volumes. Returns whether their images are the snapshot.
-    async fn take_images(&self, session: &Arc<Session>) -> io::Result<bool> {
+    /// Mounts the session's replicated volumes. Returns the directory names of all its volumes.
+    async fn hold_mounts(&self, session: &Arc<Session>) -> io::Result<Dirs> {
         // On the I/O thread, so that no volume is still being added.
-        let count = session.run(|_, archives| Ok(archives.len())).await?;
+        let listing = session.run(|_, archives| {
+            let wanted = archives
+                .iter()
+                .filter(|(_, archive)| !archive.is_complete());
+            Ok(wanted.map(|(name, _)| name.clone()).collect())
+        });
+        let dirs = listing.await?;
+
         let volumes = lock(&session.replicated).clone();
         for (name, attachment) in &volumes {
             let hold = self.mounts.hold(name, *attachment).await?;
             lock(&session.holds).push(Arc::new(hold));
         }
+        Ok(dirs)
+    }
+
+    /// Returns whether mounted images of replicated volumes are the snapshot of an export.
+    async fn take_images(&self, session: &Arc<Session>) -> io::Result<bool> {
+        let count = self.hold_mounts(session).await?.len();
+        let volumes = lock(&session.replicated).clone();
         if session.is_dump || volumes.is_empty() || volumes.len() < count {
             return Ok(false);
         }
@@ -380,16 +367,20 @@ impl Snapshots {
             }
             staged => staged?,
         }
-        let finishing = self.writers.hold(&dirs, |writers| async move {
+        self.freeze(session, &dirs).await
+    }
+
+    /// Runs the final pass with the writers of `dirs` frozen, and returns the pause in
+    /// milliseconds. The caller has the turn.
+    async fn freeze(&self, session: &Arc<Session>, dirs: &Dirs) -> io::Result<u64> {
+        let finishing = self.writers.hold(dirs, |writers| async move {
             if !writers.is_empty() {
                 session.phase.send_replace(Phase::Freezing);
             }
             self.final_pass(session, &writers).await
         });
         let pause_ms = finishing.await?;
-        session
-            .for_each(|_, archive| archive.with_spool(Spool::seal))
-            .await?;
+        session.for_each(|_, archive| archive.seal()).await?;
         tracing::info!(volumes = ?dirs, pause_ms, "took a volume snapshot");
         Ok(pause_ms)
     }
@@ -414,6 +405,12 @@ impl Snapshots {
                     .await?,
             ),
         };
+        if session.is_backup() {
+            let snapshotting = self.snapshot_replicated(session);
+            let in_time = self.clock.timeout(session.pause_max, snapshotting).await;
+            in_time.map_err(|_| ErrorKind::TimedOut)??;
+        }
+
         let passing = session.run(move |session, archives| {
             let began_ms = session.clock.wall_ms().cast_signed();
             let check: Check<'_> = &|file| {
@@ -443,104 +440,6 @@ impl Snapshots {
             frozen.thaw().map(|()| millis(pause))
         });
         passing.await
-    }
-}
-
-impl Session {
-    async fn run<T: Send + 'static>(
-        self: &Arc<Self>,
-        work: impl FnOnce(&Session, &mut Archives) -> io::Result<T> + Send + 'static,
-    ) -> io::Result<T> {
-        let session = Arc::clone(self);
-        let running = self
-            .io_thread
-            .run(move || work(&session, &mut lock(&session.archives)));
-        self.while_mounted(async { running.await.map_err(io::Error::other)? })
-            .await
-    }
-
-    async fn while_mounted<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-        let holds = lock(&self.holds).clone();
-        let mut losses = FuturesUnordered::new();
-        losses.extend(holds.iter().map(|hold| hold.lost()));
-        tokio::select! {
-            biased; // A lost mount explains whatever the job has found.
-            Some(error) = losses.next() => Err(error),
-            result = work => result,
-        }
-    }
-
-    async fn sync_mounts(&self) -> io::Result<()> {
-        let holds = lock(&self.holds).clone();
-        for hold in holds {
-            hold.sync().await?;
-        }
-        Ok(())
-    }
-
-    async fn for_each(
-        self: &Arc<Self>,
-        work: impl Fn(&Session, &mut Archive) -> io::Result<()> + Send + 'static,
-    ) -> io::Result<()> {
-        let running = self.run(move |session, archives| {
-            archives
-                .values_mut()
-                .try_for_each(|archive| work(session, archive))
-        });
-        running.await
-    }
-
-    async fn first_pass(self: &Arc<Self>) -> io::Result<()> {
-        let staging = self.for_each(|session, archive| {
-            archive.first_pass(&|_| session.check_idle(WAITING_IDLE_MAX))
-        });
-        staging.await
-    }
-
-    async fn read_in_place(self: &Arc<Self>) -> io::Result<()> {
-        let reading = self.for_each(|session, archive| {
-            archive.read_in_place(&|_| session.check_idle(WAITING_IDLE_MAX))
-        });
-        reading.await
-    }
-
-    async fn release(self: &Arc<Self>) {
-        let releasing = self.run(|_, archives| {
-            archives.values_mut().for_each(Archive::release);
-            Ok(())
-        });
-        releasing.await.ok(); // The worker may be stopping.
-    }
-
-    /// Frees the copies that were read, and returns whether all were. Fails if the tasks need the
-    /// space of the others.
-    async fn tidy(self: &Arc<Self>) -> io::Result<bool> {
-        let running = self.run(|_, archives| {
-            let complete = archives
-                .values_mut()
-                .filter(|archive| archive.is_complete());
-            complete.for_each(Archive::release);
-            for archive in archives.values_mut() {
-                archive.with_spool(|spool| spool.check_space(0))?;
-            }
-            Ok(archives.values().all(Archive::is_complete))
-        });
-        running.await
-    }
-
-    async fn wait_while(&self, limit: Duration, holds: fn(&Phase) -> bool) -> Phase {
-        let mut phases = self.phase.subscribe();
-        let changing = async { phases.wait_for(|phase| !holds(phase)).await.is_ok() };
-        self.clock.timeout(limit, changing).await.ok();
-        self.phase.borrow().clone()
-    }
-
-    fn check_idle(&self, idle_max: Duration) -> io::Result<()> {
-        if self.clock.now() > lock(&self.last_request).plus(idle_max) {
-            let message = format!("the export was not read for {idle_max:?}: begin it again");
-            return Err(io::Error::new(ErrorKind::ConnectionReset, message));
-        }
-        Ok(())
     }
 }
 

@@ -1,89 +1,49 @@
-//! The staging copy of one volume: the pieces of its tar archive, in a file without a name. The
-//! kernel frees that file however the worker ends.
+//! The staging copy for an export of one volume: the pieces of its tar archive.
 //!
 //! Where the file system has reflinks, the final pass shares the extents of the volume's files.
 //! Elsewhere a first pass copies them while the tasks run, and the final pass compares every block
 //! and rewrites those that differ. It cannot skip a file by its timestamps: a write through a
 //! shared mapping need not change them.
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "runs on an I/O thread"
-)]
+#![expect(clippy::disallowed_types, reason = "runs on an I/O thread")]
 
-use crate::files::size_limit::image;
-use crate::files::space::Disk;
-use crate::files::volumes::{FILES, MOUNTS};
+use super::staging::{Check, Staging};
 use crate::transfer::{Packer, Piece};
-use base::knobs::Knobs;
-use rustix::fs::{Mode, OFlags, copy_file_range, ioctl_ficlone};
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{FileExt, MetadataExt};
 
 /// The unit of comparison. Two blocks fit into a CPU's cache.
 const BLOCK_BYTES: u64 = 256 << 10;
 /// Less than this is cheaper to copy along with the headers than to track.
 const TRACKED_BYTES_MIN: u64 = 8 << 10;
-/// Reflinks need offsets at the blocks of the file system.
-const ALIGNMENT_BYTES: u64 = 4 << 10;
 /// The most that is cloned in one call, or that the first pass leaves unsynced. A backlog of dirty
 /// pages would throttle the final pass, and delay the syncs of a manager on the same disk.
 const STEP_BYTES: u64 = 32 << 20;
 /// Bounds the memory of a spool to about 200 MiB.
 const BLOCKS_MAX: usize = 2 << 20;
-/// A spool of this size is allowed on any disk.
-const NEGLIGIBLE_BYTES: u64 = 4 << 20;
-
-/// Is called between two steps of a pass, with the file that was just read. An error ends the pass.
-pub(super) type Check<'a> = &'a dyn Fn(Option<&File>) -> io::Result<()>;
 
 pub(super) struct Spool {
-    file: File,
-    dir: PathBuf,
-    worker_dir: PathBuf,
-    has_reflinks: bool,
-    bytes: u64,
+    staging: Staging,
     /// Where the first pass has put each block, by inode and offset. Only a hint: the final pass
     /// compares the bytes.
     blocks: BTreeMap<(u64, u64), Range<u64>>,
-    /// The unread part of the archive, as ranges of `file`.
+    /// The unread part of the archive, as ranges of the staging file.
     archive: VecDeque<Range<u64>>,
-    /// The end of the archive so far, which is not in `file` yet.
+    /// The end of the archive so far, which is not in the staging file yet.
     tail: Vec<u8>,
 }
 
 impl Spool {
-    /// Creates it on the file system of `volume`, but not within a size limit, nor replicated.
-    pub(super) fn create(volume: &Path) -> io::Result<Self> {
-        let files = volume.join(FILES);
-        let is_replicated = volume
-            .parent()
-            .is_some_and(|parent| parent.ends_with(MOUNTS));
-        let (file, dir, has_reflinks) = if !is_replicated
-            && !image(volume).try_exists()?
-            && let Ok(file) = unnamed(&files)
-        {
-            let has_reflinks = ioctl_ficlone(&file, unnamed(&files)?).is_ok();
-            (file, files, has_reflinks)
-        } else {
-            let dir = volume.parent().unwrap_or(volume);
-            (unlinked(dir)?, dir.to_owned(), false)
-        };
-        Ok(Spool {
-            file,
-            dir,
-            worker_dir: volume.ancestors().nth(2).unwrap_or(volume).to_owned(),
-            has_reflinks,
-            bytes: 0,
+    pub(super) fn new(staging: Staging) -> Self {
+        Spool {
+            staging,
             blocks: BTreeMap::new(),
             archive: VecDeque::new(),
             tail: Vec::new(),
-        })
+        }
     }
 
     /// Fails with `StorageFull`, before anything is written, if the copy would not fit.
@@ -93,11 +53,11 @@ impl Spool {
             check(None)?;
             bytes = bytes.saturating_add(match piece {
                 Piece::Bytes(headers) => headers.len() as u64,
-                Piece::Contents(_, range) if self.has_reflinks && is_tracked(&range) => 0,
+                Piece::Contents(_, range) if self.staging.has_reflinks && is_tracked(&range) => 0,
                 Piece::Contents(_, range) => length(&range),
             });
         }
-        self.check_space(bytes)
+        self.staging.check_space(bytes)
     }
 
     /// Does what can be done while the files change. A change may break off the walk; any lasting
@@ -109,7 +69,7 @@ impl Spool {
             let Piece::Contents(file, range) = piece else {
                 continue;
             };
-            if self.has_reflinks && is_tracked(&range) {
+            if self.staging.has_reflinks && is_tracked(&range) {
                 file.sync_data()?; // A clone would wait for the dirty pages.
                 continue;
             }
@@ -126,9 +86,9 @@ impl Spool {
                     let place = self.append(data)?;
                     self.blocks.insert((inode, block.start), place);
                 }
-                if self.bytes - synced >= STEP_BYTES {
-                    self.file.sync_data()?;
-                    synced = self.bytes;
+                if self.staging.bytes - synced >= STEP_BYTES {
+                    self.staging.file.sync_data()?;
+                    synced = self.staging.bytes;
                 }
             }
         }
@@ -142,7 +102,7 @@ impl Spool {
             check(None)?;
             match piece {
                 Piece::Bytes(headers) => self.add_bytes(&headers)?,
-                Piece::Contents(file, range) if self.has_reflinks && is_tracked(&range) => {
+                Piece::Contents(file, range) if self.staging.has_reflinks && is_tracked(&range) => {
                     for step in split(range, STEP_BYTES) {
                         self.add_clone(file, step)?;
                         check(Some(file))?;
@@ -163,7 +123,7 @@ impl Spool {
     /// would return the blocks of the first pass.
     pub(super) fn seal(&mut self) -> io::Result<()> {
         self.blocks.clear();
-        self.file.sync_data()
+        self.staging.file.sync_data()
     }
 
     pub(super) fn next_part(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
@@ -172,7 +132,8 @@ impl Spool {
             && let Some(range) = self.archive.front_mut()
         {
             let count = length(range).min((bytes_max - filled) as u64);
-            self.file
+            self.staging
+                .file
                 .read_exact_at(&mut part[filled..][..count as usize], range.start)?;
             filled += count as usize;
             range.start += count;
@@ -186,23 +147,8 @@ impl Spool {
         self.archive.is_empty()
     }
 
-    /// Fails if the disk cannot spare this spool and `more` bytes.
-    pub(super) fn check_space(&self, more: u64) -> io::Result<()> {
-        let needed = self.bytes.saturating_add(more);
-        let low_bytes = Knobs::default().disk_low_bytes;
-        let Ok(disk) = Disk::read(&self.dir, &self.worker_dir, low_bytes) else {
-            return Ok(());
-        };
-        let free = disk.free;
-        let kept = disk.reserves.images_and_backups();
-        if needed <= NEGLIGIBLE_BYTES || free >= kept.saturating_add(more) {
-            return Ok(());
-        }
-        let [needed, free, kept] = [needed, free, kept].map(|bytes| bytes >> 20);
-        let message = format!(
-            "no space for a staging copy of {needed} MiB: the disk has {free} MiB free, and must keep {kept} MiB"
-        );
-        Err(io::Error::new(ErrorKind::StorageFull, message))
+    pub(super) fn check_space(&self) -> io::Result<()> {
+        self.staging.check_space(0)
     }
 
     fn add_block(&mut self, file: &File, block: &Range<u64>, buffer: &mut [u8]) -> io::Result<()> {
@@ -213,33 +159,19 @@ impl Spool {
         let Some(place) = place.filter(|place| length(place) == length(block)) else {
             return self.add_bytes(new);
         };
-        self.file.read_exact_at(old, place.start)?;
+        self.staging.file.read_exact_at(old, place.start)?;
         if new != old {
-            self.file.write_all_at(new, place.start)?;
+            self.staging.file.write_all_at(new, place.start)?;
         }
         self.flush()?;
         self.add_range(place);
         Ok(())
     }
 
-    /// The kernel copies whatever it cannot share.
-    fn add_clone(&mut self, file: &File, mut range: Range<u64>) -> io::Result<()> {
+    fn add_clone(&mut self, file: &File, range: Range<u64>) -> io::Result<()> {
         self.flush()?;
-        let place = self.allocate(length(&range))?;
-        let mut to = place.start;
-        while !range.is_empty() {
-            let left = length(&range) as usize;
-            if copy_file_range(
-                file,
-                Some(&mut range.start),
-                &self.file,
-                Some(&mut to),
-                left,
-            )? == 0
-            {
-                return Err(ErrorKind::UnexpectedEof.into());
-            }
-        }
+        self.check_memory()?;
+        let place = self.staging.append_clone(file, range)?;
         self.add_range(place);
         Ok(())
     }
@@ -269,42 +201,17 @@ impl Spool {
     }
 
     fn append(&mut self, data: &[u8]) -> io::Result<Range<u64>> {
-        let place = self.allocate(data.len() as u64)?;
-        self.file.write_all_at(data, place.start)?;
-        Ok(place)
+        self.check_memory()?;
+        self.staging.append(data)
     }
 
-    fn allocate(&mut self, bytes: u64) -> io::Result<Range<u64>> {
-        self.check_space(bytes)?;
+    fn check_memory(&self) -> io::Result<()> {
         if self.blocks.len() + self.archive.len() / 2 > BLOCKS_MAX {
             let message = "the volume is too large for a staging copy";
             return Err(io::Error::new(ErrorKind::StorageFull, message));
         }
-        let alignment = if self.has_reflinks {
-            ALIGNMENT_BYTES
-        } else {
-            1
-        };
-        let start = self.bytes.next_multiple_of(alignment);
-        self.bytes = start + bytes;
-        Ok(start..self.bytes)
+        Ok(())
     }
-}
-
-/// A file that never appears in `dir`. Some file systems do not support this.
-fn unnamed(dir: &Path) -> io::Result<File> {
-    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-    Ok(rustix::fs::open(dir, flags, Mode::RUSR | Mode::WUSR)?.into())
-}
-
-/// The name is fixed, because a worker takes one snapshot at a time.
-fn unlinked(dir: &Path) -> io::Result<File> {
-    fs::create_dir_all(dir)?;
-    let (path, mut options) = (dir.join(".spool"), File::options());
-    options.read(true).write(true).create(true).truncate(true);
-    let file = options.mode(0o600).open(&path)?;
-    fs::remove_file(path)?;
-    Ok(file)
 }
 
 /// Cuts at the multiples of `unit`, so that both passes get the same blocks.
@@ -322,20 +229,24 @@ fn is_tracked(range: &Range<u64>) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+#[expect(clippy::disallowed_methods, reason = "tests with files")]
+pub(super) mod tests {
     use super::*;
+    use crate::files::volumes::FILES;
     use proptest::prelude::*;
+    use std::fs;
+    use std::path::Path;
     use std::time::UNIX_EPOCH;
 
     /// The kind of change, two file names, an offset and a length.
     type Change = (u8, u8, u8, u64, usize);
 
-    fn changes() -> impl Strategy<Value = Vec<Change>> {
+    pub(in crate::snapshot) fn changes() -> impl Strategy<Value = Vec<Change>> {
         let change = (0..8_u8, 0..4_u8, 0..4_u8, 0..600_000_u64, 0..400_000_usize);
         prop::collection::vec(change, 0..12)
     }
 
-    fn apply(dir: &Path, changes: &[Change]) {
+    pub(in crate::snapshot) fn apply(dir: &Path, changes: &[Change]) {
         for &(kind, name, other, offset, bytes) in changes {
             let [path, other] = [name, other].map(|name| dir.join(name.to_string()));
             let mut options = File::options();
@@ -370,9 +281,7 @@ mod tests {
             let files = volume.path().join(FILES);
             fs::create_dir(&files).unwrap();
             let packer = || Packer::new(&files, b"", 0).unwrap();
-            let mut spool = Spool::create(volume.path()).unwrap();
-            spool.has_reflinks = has_reflinks;
-            spool.dir = PathBuf::new(); // Independent of this machine's free space.
+            let mut spool = Spool::new(Staging::for_tests(volume.path(), has_reflinks));
 
             apply(&files, &before);
             spool.first_pass(packer(), &|_| Ok(())).unwrap();

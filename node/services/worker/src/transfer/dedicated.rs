@@ -120,6 +120,7 @@ fn carry_out(
         Action::Delete
         | Action::WriteImage { .. }
         | Action::Snapshot(_)
+        | Action::Segments { .. }
         | Action::SuspendChecks => Err(ErrorKind::Unsupported.into()),
     }
 }

@@ -39,7 +39,7 @@ use base::sync::lock;
 use bytes::Bytes;
 use dedicated::Dedicated;
 use image::ImageImport;
-pub(crate) use pack::{Packer, Piece};
+pub(crate) use pack::{PackedMember, Packer, Piece};
 use rt::{Clock, Env, TaskGroup};
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File, Permissions};
@@ -215,6 +215,7 @@ async fn serve(mut queue: mpsc::Receiver<Job>, clock: Clock, limits: SizeLimits)
                 // See `snapshot`, `dedicated` and `image`.
                 Action::Snapshot(_)
                 | Action::WriteImage { .. }
+                | Action::Segments { .. }
                 | Action::SuspendChecks
                 | Action::Checksum { .. } => Err(ErrorKind::Unsupported.into()),
                 Action::Delete => copies

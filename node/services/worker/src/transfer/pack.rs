@@ -15,6 +15,7 @@ use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use tar::{EntryType, Header};
+use worker_protocol::segments;
 use worker_protocol::volume::ARCHIVE_END;
 
 /// How far the times of files can be behind the clock.
@@ -48,10 +49,23 @@ pub(crate) enum Piece<'a> {
     Contents(&'a File, Range<u64>),
 }
 
-struct Contents {
-    file: File,
-    left: Extents,
-    padding: usize,
+/// An entry of an archive, whose contents the caller reads.
+pub(crate) struct PackedMember {
+    /// Its path, cut off after [`segments::PATH_BYTES_MAX`].
+    pub(crate) path: Vec<u8>,
+    /// Everything that precedes the contents.
+    pub(crate) headers: Vec<u8>,
+    pub(crate) contents: Option<Contents>,
+}
+
+pub(crate) struct Contents {
+    pub(crate) file: File,
+    /// From before anything else was read of the file.
+    pub(crate) stat: Stat,
+    /// The extents that are not in the archive yet.
+    pub(crate) left: Extents,
+    /// The number of zeros that follow them.
+    pub(crate) padding: usize,
 }
 
 enum LinkTarget {
@@ -134,6 +148,37 @@ impl Packer {
         Ok((!bytes.is_empty()).then_some(Piece::Bytes(bytes)))
     }
 
+    /// Instead of [`Packer::next_part`]. The end of the archive is left out. After an error it
+    /// continues with the next entry.
+    pub(crate) fn next_member(&mut self) -> io::Result<Option<PackedMember>> {
+        let Some(mut walker) = self.walker.take() else {
+            return Ok(None);
+        };
+        let member = self.pack_member(&mut walker);
+        self.walker = Some(walker);
+        member
+    }
+
+    fn pack_member(&mut self, walker: &mut Walker) -> io::Result<Option<PackedMember>> {
+        while let Some(entry) = walker.next_entry()? {
+            let added = self.add(&entry).map_err(|error| about(entry.path, &error));
+            let path = entry.path.as_os_str().as_bytes();
+            let member = PackedMember {
+                path: path[..path.len().min(segments::PATH_BYTES_MAX)].to_vec(),
+                headers: std::mem::take(&mut self.out),
+                contents: self.contents.take(),
+            };
+
+            match added {
+                Ok(()) if member.headers.is_empty() => {}
+                Ok(()) => return Ok(Some(member)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => walker.skip_directory(),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
     fn add(&mut self, entry: &Entry<'_>) -> io::Result<()> {
         match (entry.event, entry.kind()) {
             (Event::Leave, _) => self.count_change(&entry.stat),
@@ -199,6 +244,7 @@ impl Packer {
         let padding = pax::padding(stored);
         self.contents = Some(Contents {
             file,
+            stat,
             left,
             padding,
         });
