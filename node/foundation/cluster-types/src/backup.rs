@@ -8,12 +8,22 @@ use std::collections::BTreeSet;
 
 /// Name of the data key of the secrets among the keys that a backup contains.
 pub const DATA_KEY: &str = "data-key";
+/// The internal secret with all storage keys of the cluster, which encrypt its backups.
+pub const STORAGE_KEYS_SECRET: &str = "_backup-keys";
+/// A standby's copy of its primary's storage keys. After a failover, it restores volumes with them.
+pub const PRIMARY_KEYS_SECRET: &str = "_backup-keys-primary";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSettings {
     /// The key for which backups seal the keys of the cluster. None: they contain no keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_key: Option<PublicRecoveryKey>,
+    /// The newest key in [`STORAGE_KEYS_SECRET`]. None: backups are not encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage_key: Option<StorageKeyInfo>,
+    /// The id of the newest key in [`PRIMARY_KEYS_SECRET`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub primary_storage_key: Option<u64>,
     /// None: the cluster was not restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<RestoredFrom>,
@@ -28,6 +38,16 @@ pub struct BackupSettings {
 pub struct PublicRecoveryKey {
     pub public_key: PublicKey,
     pub created_ms: u64,
+}
+
+/// What is public about a storage key. A new one is due when either of the other keys has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StorageKeyInfo {
+    pub id: u64,
+    /// The recovery key when it was created.
+    pub recovery_key: PublicKey,
+    /// The id of the data key when it was created.
+    pub data_key: u64,
 }
 
 /// Where the state of a restored cluster comes from.
@@ -45,6 +65,11 @@ pub struct RestoredFrom {
 }
 
 impl BackupSettings {
+    /// Zero if backups are not encrypted.
+    pub fn storage_key_id(&self) -> u64 {
+        self.storage_key.map_or(0, |key| key.id)
+    }
+
     /// Whether a worker of `cluster` may register although this cluster has another id.
     pub fn adopts_from(&self, cluster: ClusterId) -> bool {
         self.adopted().any(|former| former == cluster)

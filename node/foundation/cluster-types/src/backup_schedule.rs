@@ -4,6 +4,8 @@
 //! between them count. Time stamps of the log would not do: after a leader's clock was ahead once,
 //! they stand still, and backups would either stop or run without a pause.
 
+use crate::retention::Retention;
+use base::feature_level::V0_3;
 use base::types::Index;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -30,9 +32,13 @@ pub struct BackupSchedule {
     /// `s3://BUCKET/PREFIX`, or a directory that all managers share.
     pub storage: String,
     pub interval_ms: u64,
-    /// Number of complete backups to keep.
+    /// Absent in a schedule of version 0.2. In a request, absent means the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention: Option<Retention>,
+    /// Only in a schedule of version 0.2: the number of complete backups to keep.
+    #[serde(default)]
     pub keep: u32,
-    /// Creates backups even without a recovery key.
+    /// Only in a schedule of version 0.2: creates backups even without a recovery key.
     #[serde(default)]
     pub without_secrets: bool,
     /// Empty: all topics.
@@ -95,6 +101,18 @@ pub struct BackupResults {
     pub last_good: Option<GoodBackup>,
     /// Null after a success.
     pub failure: Option<BackupFailure>,
+    /// Why the last scheduled backup that was stored has not pruned older ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_pruned: Option<NotPruned>,
+}
+
+/// Why old backups were not removed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum NotPruned {
+    /// The credentials may not delete. That is no failure: `backup prune` runs elsewhere.
+    Denied,
+    Failed(String),
 }
 
 /// A backup that has everything that was chosen for it, and was verified.
@@ -122,6 +140,8 @@ pub struct BackupReport {
     pub volumes: Vec<String>,
     /// Why it is missing or incomplete.
     pub error: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_pruned: Option<NotPruned>,
 }
 
 /// Lets one backup at a time run the backup commands of services and copy their output.
@@ -160,13 +180,16 @@ impl BackupSchedule {
             Err("systemd deletes a manager's temporary files when it stops: use another storage")
         } else if !INTERVAL_MS.contains(&self.interval_ms) {
             Err("the interval must be between 1 second and 31 days")
-        } else if self.keep == 0 {
-            Err("the schedule must keep at least one backup")
         } else if bytes + self.storage.len() > TEXT_BYTES_MAX {
             Err("the storage and the names of topics and volumes exceed 16 KiB")
         } else {
-            Ok(())
+            self.retention().check()
         }
+    }
+
+    pub fn retention(&self) -> Retention {
+        let of_count = || Retention::of_count(self.keep, self.interval_ms);
+        self.retention.unwrap_or_else(of_count)
     }
 }
 
@@ -176,6 +199,17 @@ impl BackupReport {
             error: Some(error.into()),
             ..BackupReport::default()
         }
+    }
+
+    /// The report as the log can hold it at a feature level. Version 0.2 knows only errors.
+    pub fn at_level(mut self, level: u32) -> Self {
+        if level < V0_3
+            && let Some(NotPruned::Failed(why)) = self.not_pruned.take()
+        {
+            let error = format!("it was stored, but pruning has failed: {why}");
+            self.error.get_or_insert(error);
+        }
+        self
     }
 }
 

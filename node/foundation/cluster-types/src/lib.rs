@@ -3,7 +3,8 @@
 //! Reading order: [`site`], the role of a cluster in a pair; [`site_topics`], the topics that both
 //! share; [`repair`], the automatic replacement of managers; [`backup`], the recovery key and the
 //! origin of a restored cluster; [`machine`], changes of roles; [`backup_schedule`], when backups
-//! run and how they ended; [`storage`], the replicas of volumes; [`fitness`], what a machine
+//! run and how they ended; [`retention`], which of them stay;
+//! [`storage`], the replicas of volumes; [`fitness`], what a machine
 //! can serve; [`calendar`], the dates of log times.
 //!
 //! Not here: the commands that change them (`state::cluster`).
@@ -14,6 +15,7 @@ pub mod calendar;
 pub mod fitness;
 pub mod machine;
 pub mod repair;
+pub mod retention;
 pub mod site;
 pub mod site_topics;
 pub mod storage;

@@ -20,6 +20,9 @@ pub enum Error {
     /// The credentials lack the permission.
     #[error("{0}")]
     Denied(String),
+    /// An encrypted object has failed its authentication.
+    #[error("the object {name} is corrupt: {why}")]
+    Corrupt { name: String, why: String },
     /// Everything else, for people.
     #[error("{0}")]
     Failed(String),
@@ -50,7 +53,7 @@ pub trait StorageDriver: Send + Sync {
     /// Writes an object, or replaces it. Until this returns, readers find the former object or
     /// none, never a part of the new one.
     fn put(&self, name: &str, content: Content) -> BoxFuture<'static, Result<(), Error>>;
-    /// Reads a range of bytes that exists.
+    /// Reads a range that begins inside the object. It is cut off at the end of the object.
     fn read(&self, name: &str, range: Range<u64>) -> BoxFuture<'static, Result<Bytes, Error>>;
     /// The objects that are in no subdirectory.
     fn list(&self) -> BoxFuture<'static, Result<Vec<Object>, Error>>;
@@ -77,7 +80,7 @@ impl Storage {
         self.put(name, stream::iter([Ok(content)]).boxed()).await
     }
 
-    /// Reads a range of bytes that exists.
+    /// Reads a range that begins inside the object. It is cut off at the end of the object.
     pub async fn read(&self, name: &str, range: Range<u64>) -> Result<Bytes, Error> {
         self.0.read(name, range).await
     }

@@ -319,7 +319,8 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         "" | "s" => 1.0,
         "m" => 60.0,
         "h" => 3600.0,
-        unit => return Err(format!("unknown unit \"{unit}\": use us, ms, s, m or h")),
+        "d" => 86_400.0,
+        unit => return Err(format!("unknown unit \"{unit}\": use us, ms, s, m, h or d")),
     };
     Duration::try_from_secs_f64(number * seconds)
         .map_err(|_| format!("invalid duration \"{text}\": it must be finite and not negative"))

@@ -614,7 +614,7 @@ fn durations_are_parsed() {
     assert_eq!(duration("5s"), Ok(Duration::from_secs(5)));
     assert_eq!(duration("1.5m"), Ok(Duration::from_secs(90)));
     assert_eq!(duration("3"), Ok(Duration::from_secs(3)));
-    for wrong in ["", "s", "5 s", "-1s", "5d", "1e400s"] {
+    for wrong in ["", "s", "5 s", "-1s", "5w", "1e400s"] {
         assert!(duration(wrong).is_err(), "{wrong}");
     }
 }

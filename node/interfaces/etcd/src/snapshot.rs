@@ -95,6 +95,8 @@ async fn take(call: &Call) -> Result<Manifest, Status> {
         images: Default::default(),
         recovery_key: state.backup.recovery_key.map(|key| key.public_key),
         sealed,
+        storage_key: 0,
+        left_out: Default::default(),
         topics: None,
         volumes: Vec::new(),
     })

@@ -4,6 +4,7 @@
 use base::types::{ClusterId, Index, Revision, Term};
 pub use cluster_types::backup_schedule::BackupReport;
 use cluster_types::backup_schedule::{BackupSchedule, BackupStatus, LockStep};
+use cluster_types::retention::Retention;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -34,6 +35,9 @@ pub struct BackupSnapshot {
     /// Public part of the recovery key, hex; absent if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_key: Option<String>,
+    /// Id of the storage key that encrypts the backup; zero if there is none.
+    #[serde(default)]
+    pub storage_key: u64,
     /// Keys of the cluster by name, encrypted for the recovery key, base64.
     pub sealed: BTreeMap<String, String>,
     /// The partitions of all topics, and the one of the committed offsets. The snapshot does not
@@ -206,6 +210,29 @@ pub struct BackupLogPart {
     pub data: String,
     /// The last entry that this node has applied.
     pub applied_index: Index,
+    /// Id of the storage key that encrypts the archive; zero if there is none.
+    #[serde(default)]
+    pub storage_key: u64,
+}
+
+/// The keys that encrypt backups. They do not decrypt the secrets in a backup.
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+pub struct StorageKeysResponse {
+    /// Public part of the recovery key, hex; absent if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery_key: Option<String>,
+    /// Oldest first. The last one encrypts new backups.
+    pub keys: Vec<StorageKeyValue>,
+    /// The keys of the site whose standby this cluster is, or was.
+    pub primary_keys: Vec<StorageKeyValue>,
+}
+
+/// A key that encrypts backups.
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+pub struct StorageKeyValue {
+    pub id: u64,
+    /// 32 bytes, base64.
+    pub secret: String,
 }
 
 /// Sets the recovery key.
@@ -261,7 +288,7 @@ fn example_schedule() -> BackupScheduleRequest {
         schedule: BackupSchedule {
             storage: "/mnt/backups".to_owned(),
             interval_ms: 21_600_000,
-            keep: 28,
+            retention: Some(Retention::default()),
             ..BackupSchedule::default()
         },
         variables: BTreeMap::new(),

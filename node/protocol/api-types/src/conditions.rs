@@ -300,10 +300,13 @@ kinds! {
     /// The schedule has had no good backup for two intervals, or only the other site has one.
     BackupOverdue "backup_overdue": Warning Managers "BackupOverdue",
         ["backup is overdue"; 2], "seaworthy backup schedule show";
-    /// The last scheduled or manual backup has failed, or a restore has stopped the schedule.
+    /// The last backup or its pruning has failed, or a restore has stopped the schedule.
     BackupFailed "backup_failed": Warning Managers "BackupFailed",
         ["backup has failed", "backups have failed"],
         "fix the cause and repeat the backup; see: seaworthy backup schedule show";
+    /// A schedule from version 0.2 stores plaintext, for lack of a recovery key or an upgrade.
+    BackupUnencrypted "backup_unencrypted": Warning Managers "Degraded",
+        ["backup schedule is unencrypted"; 2], "seaworthy backup key";
     /// `backup archive` has stopped, or cannot keep up with the topics.
     ArchiveLags "archive_lags": Warning Topics "ArchiveLags",
         ["topic archive is lagging"; 2], "on its machine: journalctl -u seaworthy-archive";

@@ -252,6 +252,9 @@ pub struct SiteCatalogAnswer {
     /// A standby does not inherit the schedule, and warns until it has its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_backup_schedule: bool,
+    /// Id of the key that encrypts this site's backups. A standby copies the keys when it changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage_key: Option<u64>,
 }
 
 /// Asks for services and secrets.

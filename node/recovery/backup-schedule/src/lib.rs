@@ -80,6 +80,11 @@ async fn follow_schedule(jobs: Jobs, handle: Handle) {
 }
 
 async fn run_if_due(jobs: &Jobs, handle: &Handle, term: Term) -> Result<(), Error> {
+    // A schedule of version 0.2 is encrypted as soon as it can be: the first key requests a run.
+    if handle.cluster().backup.storage_key.is_none() {
+        handle.renew_storage_key().await?;
+    }
+
     let (status, now_ms) = (
         Arc::clone(&handle.cluster().backup_status),
         handle.clock().wall_ms(),

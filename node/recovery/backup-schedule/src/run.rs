@@ -2,7 +2,7 @@
 
 use crate::job::{Job, Jobs, redact};
 use crate::{Setup, storage};
-use cluster_types::backup_schedule::{BackupReport, BackupSchedule, CREDENTIALS_SECRET};
+use cluster_types::backup_schedule::{BackupReport, BackupSchedule, CREDENTIALS_SECRET, NotPruned};
 use manager_api::Handle;
 use operator::backups::topics::TopicChoice;
 use operator::backups::volumes::VolumeChoice;
@@ -32,7 +32,10 @@ pub(crate) async fn back_up(
     });
     let mut report = running.await.unwrap_or_else(BackupReport::failed);
     report.error = report.error.map(|error| redact(error, &variables));
-    report
+    if let Some(NotPruned::Failed(why)) = &mut report.not_pruned {
+        *why = redact(std::mem::take(why), &variables);
+    }
+    report.at_level(handle.status().feature_level)
 }
 
 /// Also removes what a crash has left. If it fails, the next run tries again.
@@ -62,19 +65,16 @@ async fn create(
     variables: BTreeMap<String, String>,
 ) -> Result<BackupReport, String> {
     let location = schedule.storage.clone();
-    let repository = Repository {
-        storage: storage::open_checked(&job, &location, &variables).await?,
-        keys: Default::default(),
-        temp_parent: job.setup.temp_dir.display().to_string(),
-        env: job.setup.env.clone(),
-    };
+    let storage = storage::open_checked(&job, &location, &variables).await?;
+    let temp_parent = job.setup.temp_dir.display().to_string();
+    let repository = Repository::new(storage, temp_parent, job.setup.env.clone());
     create_temp_dir(&job).await?;
     let remote = job.connect().await?;
     let mut options = options(schedule, job.handle.status().name);
     // A machine that has joined since would otherwise fail only when this one is lost.
     let not_shared = storage::check_shared(&job, &location).await.err();
     // The retries of a failed run must not displace older backups.
-    options.keep = options.keep.filter(|_| not_shared.is_none());
+    options.retention = options.retention.filter(|_| not_shared.is_none());
     let created = Box::pin(backups::create(&remote, &repository, &options)).await;
     let mut report = backups::report(&created);
     report.error = report.error.or(not_shared);
@@ -106,7 +106,7 @@ fn options(schedule: BackupSchedule, leader: String) -> Options {
         // A follower that lost power during its snapshot would hold the run up for ten minutes.
         node: Some(leader),
         tag: Some("scheduled".to_owned()),
-        keep: Some(schedule.keep),
+        retention: Some(schedule.retention()),
         skips_unavailable_topics: true,
         without_secrets: schedule.without_secrets,
         without_images: schedule.without_images,

@@ -9,7 +9,9 @@ use crate::job::{Job, Jobs, redact};
 use api_types::Call;
 use api_types::backup::StorageCheckRequest;
 use api_types::operations::CheckBackupStorage;
+use backup::encryption;
 use backup::manifest::parse_name;
+use backup::prune::PROBE_SUFFIX;
 use base::error::Code;
 use bytes::Bytes;
 use cluster_types::backup_schedule::is_directory;
@@ -18,7 +20,7 @@ use futures::{StreamExt, stream};
 use manager_api::Handle;
 use manager_api::backup::StorageCheck;
 use rand_core::Rng;
-use rt::storage::Storage;
+use rt::storage::{Error as StorageError, Storage};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -73,12 +75,13 @@ pub(crate) async fn check_shared(job: &Job, location: &str) -> Result<(), String
     asked.map_err(|why| format!("it was stored, but {location} is not shared: {why}"))
 }
 
-/// Writes, reads, lists and deletes, as a backup does.
+/// Writes, reads, lists and deletes, as a backup does. Without the permission to delete, the probe
+/// stays until `backup prune` removes it.
 async fn probe(job: Job, check: StorageCheck) -> Result<(), String> {
     let storage = (job.open)(&check.location, &check.variables)?;
     let env = &job.setup.env;
-    let random = env.rngs.stream("storage probe").next_u64();
-    let name = format!("{random:016x}-{}.probe", env.clock.wall_ms());
+    let random = env.rngs.unique_stream("storage probe").next_u64();
+    let name = format!("{random:016x}-{}{PROBE_SUFFIX}", env.clock.wall_ms());
     put(&storage, &name).await.map_err(|why| {
         if is_directory(&check.location) && why.contains("Permission denied") {
             format!("{why}; with the packages, managers run as the user seaworthy")
@@ -89,8 +92,15 @@ async fn probe(job: Job, check: StorageCheck) -> Result<(), String> {
     let examined = examine(&job, &storage, &check, &name).await;
     let deleted = storage.delete(&name).await;
     examined?;
-    deleted.map_err(|error| error.to_string())?;
-    if check.object.is_none() && is_directory(&check.location) {
+    match deleted {
+        Ok(()) | Err(StorageError::Denied(_)) => {}
+        Err(error) => return Err(error.to_string()),
+    }
+    // An append-only directory would refuse to replace the marker.
+    if check.object.is_none()
+        && is_directory(&check.location)
+        && storage.read(&marker(&job), 0..1).await.is_err()
+    {
         put(&storage, &marker(&job)).await?;
     }
     Ok(())
@@ -114,7 +124,8 @@ async fn examine(
     }
     let own = job.handle.status().cluster_id;
     for object in storage.list().await.map_err(|error| error.to_string())? {
-        if let Some(other) = parse_name(&object.name).filter(|other| other.cluster != own) {
+        let name = object.name.trim_end_matches(encryption::SUFFIX);
+        if let Some(other) = parse_name(name).filter(|other| other.cluster != own) {
             return Err(format!(
                 "it has backups of cluster {}: give each cluster its own directory or prefix",
                 other.cluster

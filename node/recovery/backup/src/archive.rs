@@ -1,4 +1,4 @@
-//! Stores, lists, fetches and removes backups.
+//! Stores, lists and fetches backups.
 
 #![expect(
     clippy::disallowed_types,
@@ -6,6 +6,7 @@
 )]
 
 use super::manifest::{Decoded, FOOTER_BYTES, Manifest, Position, SUFFIX, parse_name};
+use super::removal::withdrawal_marker;
 use super::{Error, file};
 use base::sync::lock;
 use base::types::ClusterId;
@@ -61,9 +62,12 @@ pub fn newest_of_each_cluster(listed: Vec<ListedBackup>) -> Vec<ListedBackup> {
 /// Lists the backups of all clusters in the storage: by cluster, oldest first. Reads only the
 /// manifests.
 pub async fn list(storage: &Storage) -> Result<Vec<ListedBackup>, Error> {
+    let objects = storage.list().await?;
+    let names = BTreeSet::from_iter(objects.iter().map(|object| object.name.clone()));
+
     let mut listed = Vec::new();
-    for object in storage.list().await? {
-        if object.name.ends_with(SUFFIX) {
+    for object in objects {
+        if object.name.ends_with(SUFFIX) && !names.contains(&withdrawal_marker(&object.name)) {
             let manifest = read_manifest(storage, &object).await;
             // Another command may have removed it meanwhile.
             if !matches!(manifest, Err(Error::Storage(StorageError::NotFound(_)))) {
@@ -238,84 +242,4 @@ pub async fn order_last(storage: &Storage, new: &mut Manifest) -> Result<(), Err
         }
     }
     Ok(())
-}
-
-/// Retention after an incomplete backup, so that a long outage of one machine does not fill the
-/// storage. Beyond the last `keep` backups, it removes only those that lack all that `newest`
-/// lacks: any other may have the last copy of something. Returns their names.
-pub async fn remove_superseded(
-    storage: &Storage,
-    newest: &Manifest,
-    keep: usize,
-) -> Result<Vec<String>, Error> {
-    let mut own = manifests_of(storage, newest.cluster).await?;
-    own.retain(|old| old.position() <= newest.position());
-    own.sort_by_key(Manifest::position);
-    let (surplus, kept) = own.split_at(own.len().saturating_sub(keep.max(1)));
-    let (lacking, mut removed) = (newest.failures(), Vec::new());
-    for old in surplus {
-        let failures = old.failures();
-        if lacking.keys().all(|what| failures.contains_key(what)) {
-            let name = old.object_name();
-            storage.delete(&name).await?;
-            removed.push(name);
-        }
-    }
-    if !removed.is_empty() {
-        super::removal::remove_before(storage, kept[0].position()).await?;
-    }
-    Ok(removed)
-}
-
-/// Removes the oldest backups of a cluster, with their topics and the parts of its archive, unless
-/// another backup needs them. Returns the names of those removed.
-///
-/// `keep` counts only backups that are readable and complete, up to `newest`, which the
-/// caller has verified. A later one belongs to another command, which may still withdraw it.
-pub async fn remove_old(
-    storage: &Storage,
-    newest: Position,
-    keep: usize,
-) -> Result<Vec<String>, Error> {
-    let (cluster, mut own, mut seen) = (newest.cluster, Vec::new(), BTreeSet::new());
-    for backup in list(storage).await? {
-        seen.insert(backup.object.name.clone());
-        match backup.manifest {
-            Ok(manifest) if manifest.cluster == cluster && manifest.position() <= newest => {
-                let is_complete = manifest.is_complete();
-                own.push((manifest.position(), backup.object.name, is_complete));
-            }
-            Ok(_) | Err(Error::Corrupt { .. }) => {}
-            Err(_) if backup.object.bytes == 0 => {}
-            // The backup may be intact, and one to keep. It would lose the archive after it.
-            Err(error) => return Err(error),
-        }
-    }
-    own.sort_unstable();
-    let mut complete = own
-        .iter()
-        .enumerate()
-        .filter(|(_, (.., is_complete))| *is_complete);
-    // With fewer backups, an older one that is still being created is wanted, too.
-    let Some((gone, &(oldest, ..))) = complete.nth_back(keep.max(1) - 1) else {
-        return Ok(Vec::new());
-    };
-    own.truncate(gone);
-    let mut removed = Vec::new();
-    for (_, name, _) in own {
-        storage.delete(&name).await?;
-        removed.push(name);
-    }
-    removed.extend(super::log::remove_before(storage, cluster, oldest.index).await?);
-    super::records::remove_before(storage, cluster, oldest.index).await?;
-    super::removal::remove_before(storage, oldest).await?;
-    let is_older = |of: Position| of.cluster == cluster && of < oldest;
-    // A slower command may have stored its backup just before that took its objects.
-    for Object { name, .. } in storage.list().await? {
-        if !seen.contains(&name) && parse_name(&name).is_some_and(is_older) {
-            storage.delete(&name).await?;
-            removed.push(name);
-        }
-    }
-    Ok(removed)
 }

@@ -9,7 +9,8 @@
 //! [`archive`], storing, listing, fetching and removing them in an [`rt::storage`];
 //! [`log`](mod@log), the entries after a backup; [`topics`], the records of partitions;
 //! [`records`], those after a backup; [`volumes`], the archives of volumes; [`images`];
-//! [`removal`], of objects that backups share;
+//! [`encryption`] of all these objects, and its [`keys`]; [`retention`], which backups stay;
+//! [`prune`], removing the others; [`removal`], of objects that backups share; [`usage`], sizes;
 //! [`seed`], its keys for a standby site; [`fetched`], what a restore starts from;
 //! [`restored`], what it has made.
 //!
@@ -17,6 +18,7 @@
 //! the crate `restore` creates a cluster from it.
 
 pub mod archive;
+pub mod encryption;
 pub mod fetched;
 pub mod file;
 pub mod images;
@@ -24,13 +26,16 @@ pub mod keys;
 pub mod log;
 pub mod manifest;
 pub mod private_dir;
+pub mod prune;
 pub mod records;
 pub mod removal;
 pub mod restored;
+pub mod retention;
 pub mod seed;
 #[cfg(test)]
 mod tests;
 pub mod topics;
+pub mod usage;
 pub mod volumes;
 
 pub use manifest::Manifest;
@@ -39,7 +44,7 @@ pub use manifest::Manifest;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
-    Storage(#[from] rt::storage::Error),
+    Storage(rt::storage::Error),
     /// The backup is incomplete or corrupt.
     #[error("backup {name} is corrupt: {why}")]
     Corrupt { name: String, why: String },
@@ -57,4 +62,13 @@ pub enum Error {
     /// The command is stopping.
     #[error(transparent)]
     Closed(#[from] rt::io_thread::Closed),
+}
+
+impl From<rt::storage::Error> for Error {
+    fn from(error: rt::storage::Error) -> Self {
+        match error {
+            rt::storage::Error::Corrupt { name, why } => Error::Corrupt { name, why },
+            other => Error::Storage(other),
+        }
+    }
 }

@@ -15,7 +15,7 @@ use base::types::{ClusterId, Index, Revision, Term};
 use cluster_types::backup::DATA_KEY;
 use secrets::seal::{DataKey, KeyPair, PublicKey, SealContext, Sealed};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The last bytes of every backup; the last one is the version.
 const MAGIC: [u8; 8] = *b"SEABKUP\x01";
@@ -59,6 +59,13 @@ pub struct Manifest {
     /// Keys of the cluster by name, encrypted for the recovery key. [`DATA_KEY`] is one of them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sealed: BTreeMap<String, Sealed>,
+    /// Id of the storage key that encrypts its own objects. Zero: the backup is not encrypted.
+    #[serde(default)]
+    pub storage_key: u64,
+    /// The volumes and images that the cluster had, but that were not chosen, such as `volume
+    /// data`. Retention tells them from removed ones by this.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub left_out: BTreeSet<String>,
     /// None if the cluster has no topics, or if the backup is only a snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topics: Option<Topics>,
@@ -86,6 +93,22 @@ impl Manifest {
         let time = self.position().time_ms;
         let time = time.map(|ms| format!("-{ms}")).unwrap_or_default();
         format!("{cluster}-{index:020}-{term}{time}{SUFFIX}")
+    }
+
+    pub fn is_encrypted(&self) -> bool {
+        self.storage_key != 0
+    }
+
+    /// The names of all other top-level objects that it needs, including those of earlier backups.
+    pub(crate) fn needed_objects(&self) -> Vec<String> {
+        let (name, mut needed) = (self.object_name(), self.images.object_names());
+        for stored in self.topics.iter().flat_map(|topics| &topics.partitions) {
+            needed.extend(stored.object_names(&name));
+        }
+        for stored in &self.volumes {
+            needed.extend(stored.object_names(&name));
+        }
+        needed
     }
 
     /// Whether it has everything that was chosen for it.

@@ -4,12 +4,14 @@
     reason = "corrupts files on purpose, and each test builds the runtime it runs on"
 )]
 
+mod encryption;
 mod log;
+mod retention;
 mod topics;
 
-use super::archive::{
-    fetch_snapshot, list, newest_of_each_cluster, remove_old, remove_superseded, store,
-};
+use super::archive::{fetch_snapshot, list, newest_of_each_cluster, store};
+use super::manifest::Position;
+use super::prune::Plan;
 use super::volumes::StoredVolume;
 use super::{Error, Manifest};
 use base::member::Member;
@@ -17,6 +19,7 @@ use base::types::{CONTROL_GROUP, ClusterId, Index, Revision, Term};
 use base::view::Memory;
 use bytes::Bytes;
 use cluster_types::backup::DATA_KEY;
+use cluster_types::retention::Retention;
 use futures::TryStreamExt;
 use rt::net::BoxFuture;
 use rt::storage::{Content, Error as StorageError, NestedObject, Object, Storage, StorageDriver};
@@ -34,6 +37,9 @@ type Objects = Arc<Mutex<BTreeMap<String, Bytes>>>;
 
 /// Reads of an object with these contents fail.
 const UNAVAILABLE: &str = "unavailable";
+
+/// While an object has this name, deletes are denied.
+const APPEND_ONLY: &str = "policy/append-only";
 
 /// A storage in memory.
 #[derive(Clone, Default)]
@@ -61,13 +67,14 @@ impl StorageDriver for InMemory {
             if found == UNAVAILABLE {
                 return Err(StorageError::Failed("503".to_owned()));
             }
-            Ok(found.slice(range.start as usize..range.end as usize))
+            Ok(found.slice(range.start as usize..found.len().min(range.end as usize)))
         })
     }
 
     fn list(&self) -> BoxFuture<'static, Result<Vec<Object>, StorageError>> {
         let objects = self.0.lock().unwrap();
-        let listed = objects.iter().map(|(name, content)| Object {
+        let outermost = objects.iter().filter(|(name, _)| !name.contains('/'));
+        let listed = outermost.map(|(name, content)| Object {
             name: name.clone(),
             bytes: content.len() as u64,
         });
@@ -75,11 +82,22 @@ impl StorageDriver for InMemory {
         Box::pin(async { Ok(listed) })
     }
 
-    fn list_under(&self, _: &str) -> BoxFuture<'static, Result<Vec<NestedObject>, StorageError>> {
-        Box::pin(async { Ok(Vec::new()) }) // These tests have no volumes.
+    fn list_under(&self, dir: &str) -> BoxFuture<'static, Result<Vec<NestedObject>, StorageError>> {
+        let objects = self.0.lock().unwrap();
+        let nested = objects.iter().filter(|(name, _)| name.starts_with(dir));
+        let listed = nested.map(|(name, content)| NestedObject {
+            name: name.clone(),
+            bytes: content.len() as u64,
+            modified_ms: 0,
+        });
+        let listed = listed.collect();
+        Box::pin(async { Ok(listed) })
     }
 
     fn delete(&self, name: &str) -> BoxFuture<'static, Result<(), StorageError>> {
+        if self.0.lock().unwrap().contains_key(APPEND_ONLY) {
+            return Box::pin(async { Err(StorageError::Denied("403".to_owned())) });
+        }
         self.0.lock().unwrap().remove(name);
         Box::pin(async { Ok(()) })
     }
@@ -117,6 +135,14 @@ impl World {
         let path = self.home.path().join("fetched");
         fetch_snapshot(&self.storage, &self.io_thread, object, &path).await
     }
+}
+
+/// Prunes all but the `last` backups up to `newest`. Returns the names of those removed.
+async fn remove_old(storage: &Storage, newest: Position, last: u32) -> Result<Vec<String>, Error> {
+    let policy = Retention::of_count(last, 0);
+    let plan = Plan::new(storage, newest.cluster, &policy, Some(newest), u64::MAX).await?;
+    plan.carry_out(storage).await?;
+    Ok(plan.removed.iter().map(Manifest::object_name).collect())
 }
 
 /// The recovery key and the data key that is sealed for it.
@@ -168,6 +194,8 @@ fn snapshot_file(
         snapshot_bytes: written.bytes,
         snapshot_checksum: written.checksum,
         images: Default::default(),
+        storage_key: 0,
+        left_out: Default::default(),
         recovery_key: sealed.map(|(key, _)| key.pair().public()),
         sealed: sealed
             .map(seal)
@@ -251,7 +279,7 @@ async fn retention_keeps_the_newest_backups_of_each_cluster() {
 }
 
 #[tokio::test]
-async fn incomplete_backups_displace_only_those_that_lack_as_much() {
+async fn incomplete_backups_never_displace_the_last_good_copy() {
     let (world, mut names, mut removed) = (World::new(), Vec::new(), Vec::new());
     for (index, failed) in (1..).zip(["", "files", "log", "log", "log"]) {
         let (path, mut manifest) = snapshot_file(world.home.path(), 1, index, None);
@@ -267,12 +295,13 @@ async fn incomplete_backups_displace_only_those_that_lack_as_much() {
         let stored = store(&world.storage, &world.io_thread, path, &manifest).await;
         names.push(stored.unwrap().name);
         removed.extend(
-            remove_superseded(&world.storage, &manifest, 2)
+            remove_old(&world.storage, manifest.position(), 1)
                 .await
                 .unwrap(),
         );
     }
-    assert_eq!(removed, names[2..3]);
+    // The first one is the last complete one, and the second has the last good `log`.
+    assert_eq!(removed, names[2..4]);
 }
 
 #[tokio::test]

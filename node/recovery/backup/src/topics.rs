@@ -13,6 +13,7 @@
 use super::Error;
 use super::manifest::{Manifest, Position, SUFFIX as BACKUP_SUFFIX, parse_name};
 use super::records::{Tail, TailReader};
+use super::removal::find_unused;
 use base::format_version::refusal;
 use base::types::GroupId;
 use bytes::Bytes;
@@ -105,7 +106,7 @@ fn object_name(backup: &str, group: GroupId, number: u32) -> String {
 }
 
 /// The name of the backup to which an object belongs.
-fn backup_of(object: &str) -> Option<String> {
+pub(crate) fn backup_of(object: &str) -> Option<String> {
     let volume = object.strip_suffix(super::volumes::SUFFIX);
     let (stem, _) = object.strip_suffix(SUFFIX).or(volume)?.rsplit_once('.')?;
     Some(format!("{stem}{BACKUP_SUFFIX}"))
@@ -485,39 +486,10 @@ impl PartitionReader<'_> {
 /// Removes the objects of a backup that has failed before its manifest was stored. No other backup
 /// can have built on them.
 pub async fn remove_unfinished(storage: &Storage, backup: Position) -> Result<(), Error> {
-    for name in find_unused(storage, |of| of == backup).await? {
-        storage.delete(&name).await?;
-    }
-    Ok(())
-}
-
-/// The objects of backups that do not exist, if `is_given_up` says so: those of a backup that is
-/// being created must stay. So do those that later backups build on.
-pub(crate) async fn find_unused(
-    storage: &Storage,
-    is_given_up: impl Fn(Position) -> bool,
-) -> Result<BTreeSet<String>, Error> {
-    let objects = storage.list().await?.into_iter();
-    let names: BTreeSet<String> = objects.map(|object| object.name).collect();
-    let mut needed = BTreeSet::new();
-    for listed in super::archive::list(storage).await? {
-        match listed.manifest {
-            Ok(manifest) => {
-                let partitions = manifest.topics.iter().flat_map(|topics| &topics.partitions);
-                let name = manifest.object_name();
-                needed.extend(partitions.flat_map(|stored| stored.object_names(&name)));
-                needed.extend(manifest.images.object_names());
-            }
-            Err(Error::Corrupt { .. }) => {}
-            Err(_) if listed.object.bytes == 0 => {}
-            // The backup may be intact, and nobody knows what it needs.
-            Err(error) => return Err(error),
+    for name in find_unused(storage, backup.cluster).await? {
+        if backup_of(&name).and_then(|of| parse_name(&of)) == Some(backup) {
+            storage.delete(&name).await?;
         }
     }
-    let unused = names.difference(&needed).filter(|name| {
-        let backup = backup_of(name).filter(|backup| !names.contains(backup));
-        let position = backup.and_then(|backup| parse_name(&backup));
-        position.is_some_and(&is_given_up)
-    });
-    Ok(unused.cloned().collect())
+    Ok(())
 }

@@ -39,6 +39,11 @@ impl StoredVolume {
         }
     }
 
+    /// The bytes that its backup has added to the storage for it.
+    pub fn added_bytes(&self) -> u64 {
+        self.bytes
+    }
+
     pub(crate) fn object_names(&self, backup: &str) -> Vec<String> {
         let numbers = 0..self.bytes.div_ceil(OBJECT_BYTES as u64);
         numbers

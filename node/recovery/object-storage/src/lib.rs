@@ -99,8 +99,10 @@ fn open_s3(
     if bucket.is_empty() {
         return Err(format!("{S3}{place} has no bucket: use {S3}BUCKET/PREFIX"));
     }
+    // A bulk delete reports a missing permission only in the text of a successful response.
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
+        .with_disable_bulk_delete(true)
         .with_retry(retry);
     let mut is_loopback = false;
     let mut has_tls = true;
@@ -240,8 +242,17 @@ fn failed(name: &str, error: &object_store::Error) -> Error {
         object_store::Error::PermissionDenied { .. } => {
             Error::Denied(format!("storage: {name}: {error}"))
         }
+        error if is_denied_by_file_system(error) => {
+            Error::Denied(format!("storage: {name}: {error}"))
+        }
         error => Error::Failed(format!("storage: {name}: {error}")),
     }
+}
+
+fn is_denied_by_file_system(error: &(dyn std::error::Error + 'static)) -> bool {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    let mut causes = causes.filter_map(|cause| cause.downcast_ref::<std::io::Error>());
+    causes.any(|cause| cause.kind() == std::io::ErrorKind::PermissionDenied)
 }
 
 impl StorageDriver for Opened {

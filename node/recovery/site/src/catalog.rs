@@ -9,6 +9,8 @@ use api_types::site::{
     OBJECTS_MAX, SECRET_PREFIX, SERVICE_PREFIX, SiteCatalogRequest, SiteObjectsRequest, SiteSecret,
 };
 use base::error::Error;
+use base::feature_level::V0_3;
+use cluster_types::backup::{PRIMARY_KEYS_SECRET, STORAGE_KEYS_SECRET};
 use secrets::seal::SealContext;
 use service::Spec;
 use state::ControlCommand;
@@ -86,6 +88,10 @@ impl Catalog {
             .await?;
         peer.check_primary(&answer.source)?;
         observe_backups(context, answer.has_backup_schedule).await;
+        if let Some(id) = answer.storage_key {
+            // A failure must not hold up the copy. The next list tries again.
+            copy_storage_keys(context, peer, id).await.ok();
+        }
         let Some(listed) = answer.objects else {
             return Ok(());
         };
@@ -124,6 +130,36 @@ async fn observe_backups(context: &Context, has_schedule: bool) {
         let command = ControlCommand::from(BackupChange::ObservePrimary { has_schedule });
         handle.command(&command, None).await.ok();
     }
+}
+
+/// Copies the keys of the primary's backups, of which `id` is the newest.
+async fn copy_storage_keys(context: &Context, peer: &mut Peer<'_>, id: u64) -> Result<(), Error> {
+    let handle = &context.handle;
+    let is_current = handle.cluster().backup.primary_storage_key == Some(id);
+    if is_current || context.site.is_follower || handle.status().feature_level < V0_3 {
+        return Ok(());
+    }
+
+    let (name, pair) = (STORAGE_KEYS_SECRET, handle.vault()?.pair().await?);
+    let request = SiteObjectsRequest {
+        names: vec![format!("{SECRET_PREFIX}{name}")],
+        public_key: Some(pair.public()),
+    };
+    let call = Call::<ReadSiteObjects>::new().body(&request);
+    let mut response = peer.call(call).await?;
+    peer.check_primary(&response.source)?;
+
+    let value = response.secrets.remove(name).and_then(|secret| {
+        let version = secret.version;
+        pair.open(&secret.sealed?, SealContext::Site { name, version })
+    });
+    let value = value.filter(|value| value.len() <= secrets::VALUE_BYTES_MAX);
+    let value =
+        value.ok_or_else(|| conflict("cannot decrypt the primary's storage keys".to_owned()))?;
+
+    let keys = handle.seal_secret(PRIMARY_KEYS_SECRET, 1, &value).await?;
+    let command = ControlCommand::from(BackupChange::CopyPrimaryKeys { id, keys });
+    handle.command(&command, None).await.map(drop)
 }
 
 async fn follow_service(context: &Context, name: &str, spec: Option<Spec>) -> Result<(), Error> {

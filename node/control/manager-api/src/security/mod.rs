@@ -13,4 +13,5 @@ pub mod certificates;
 pub mod key_distribution;
 pub(crate) mod put_secret;
 mod rotation;
+pub mod storage_keys;
 pub mod vault;

@@ -135,6 +135,10 @@ impl Vault {
         DataKey::generate(&mut *rng)
     }
 
+    pub(crate) fn random_u64(&self) -> u64 {
+        self.rng().next_u64()
+    }
+
     /// Encrypts the data key for a manager; none if `public` is not a usable key.
     pub fn share(&self, key: &DataKey, node: NodeId, public: PublicKey) -> Option<Sealed> {
         let mut rng = self.rng();

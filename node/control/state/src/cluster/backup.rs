@@ -7,7 +7,10 @@ use access::Holder;
 use base::error::Refusal;
 use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::{ClusterId, NodeId, TaskId};
-use cluster_types::backup::{PublicRecoveryKey, RestoredFrom};
+use cluster_types::backup::{
+    PRIMARY_KEYS_SECRET, PublicRecoveryKey, RestoredFrom, STORAGE_KEYS_SECRET, StorageKeyInfo,
+};
+use fleet::secret::Version;
 use secrets::seal::PublicKey;
 use std::sync::Arc;
 
@@ -28,6 +31,71 @@ impl ClusterState {
         let message = "recovery key changed: older backups still need the previous one".to_owned();
         self.emit("backup.key", message, at);
         CommandResult::Nothing
+    }
+
+    pub(super) fn check_backup_keys(
+        &self,
+        storage_key: u64,
+        recovery_key: Option<PublicKey>,
+    ) -> Result<(), Refused> {
+        let current = self.backup.recovery_key.map(|key| key.public_key);
+        if self.backup.storage_key_id() != storage_key || current != recovery_key {
+            let message = "the keys of backups were changed concurrently: try again";
+            return refuse(Refusal::Conflict, message);
+        }
+        Ok(())
+    }
+
+    pub(super) fn add_storage_key(
+        &mut self,
+        key: StorageKeyInfo,
+        keys: &Version,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
+        self.set_internal_secret(STORAGE_KEYS_SECRET, Some(keys), at)?;
+
+        let recovery_key = self.backup.recovery_key.map(|key| key.public_key);
+        if recovery_key != Some(key.recovery_key) {
+            self.backup.recovery_key = Some(PublicRecoveryKey {
+                public_key: key.recovery_key,
+                created_ms: at.time_ms,
+            });
+            self.emit("backup.key", "recovery key changed".to_owned(), at);
+        }
+
+        // The storage learns of a recovery key only from a backup, so the next one must not wait.
+        let previous = self.backup.storage_key.replace(key);
+        let is_new = previous.is_none_or(|previous| previous.recovery_key != key.recovery_key);
+        if is_new && self.backup_status.schedule.is_some() {
+            self.backup_status_mut().is_requested = true;
+        }
+
+        self.mark_dirty(Key::Backup);
+        let message = format!("new backups are encrypted with storage key {:016x}", key.id);
+        self.emit("backup.key", message, at);
+        Ok(())
+    }
+
+    pub(super) fn copy_primary_keys(
+        &mut self,
+        id: u64,
+        keys: &Version,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
+        self.set_internal_secret(PRIMARY_KEYS_SECRET, Some(keys), at)?;
+        self.backup.primary_storage_key = Some(id);
+        self.mark_dirty(Key::Backup);
+        Ok(())
+    }
+
+    /// Without the data key they cannot be decrypted. The next backup starts a new one.
+    fn forget_storage_keys(&mut self) {
+        if self.backup.storage_key.take().is_some() {
+            self.fleet.drop_secret(STORAGE_KEYS_SECRET);
+        }
+        if self.backup.primary_storage_key.take().is_some() {
+            self.fleet.drop_secret(PRIMARY_KEYS_SECRET);
+        }
     }
 
     pub(super) fn adopt_workers(
@@ -78,6 +146,9 @@ impl ClusterState {
         *next_task = TaskId(next_task.0.saturating_add(task_gap));
         let (restores, is_site) = (self.backup.former.len(), self.site.is_some());
         self.streams.restart(first, restores, is_site, at);
+        if data_key.is_none() {
+            self.forget_storage_keys();
+        }
         self.access.restart(first, data_key);
         self.fleet.forget_transfers();
         self.fleet.restore_replica_sets(at);

@@ -5,11 +5,13 @@ use super::records::Key;
 use base::error::Refusal;
 use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::{Index, Term};
+use cluster_types::backup::StorageKeyInfo;
 use cluster_types::backup_schedule::{
     BackupFailure, BackupReport, BackupResults, BackupRun, BackupSchedule, BackupStatus,
-    CREDENTIALS_SECRET, CommandLock, GoodBackup, LOCK_TTL_MS, LockStep,
+    CREDENTIALS_SECRET, CommandLock, GoodBackup, LOCK_TTL_MS, LockStep, NotPruned,
 };
 use fleet::secret::Version;
+use secrets::seal::PublicKey;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -29,6 +31,16 @@ pub enum BackupChange {
     Remove,
     /// What a standby has learned from its primary site.
     ObservePrimary { has_schedule: bool },
+    /// Starts a new storage key, and sets the recovery key that it names. `keys` has all storage
+    /// keys. Refused unless the two previous keys are still current: a key could get lost.
+    AddStorageKey {
+        key: StorageKeyInfo,
+        keys: Version,
+        previous_id: u64,
+        previous_recovery_key: Option<PublicKey>,
+    },
+    /// Gives a standby the storage keys of its primary site. `id` is the newest one.
+    CopyPrimaryKeys { id: u64, keys: Version },
     /// Asks for a run now, or after the current one.
     Request,
     /// Refused from the leader of another term, and during another run.
@@ -84,6 +96,16 @@ impl ClusterState {
             BackupChange::ObservePrimary { has_schedule } => {
                 self.backup_status_mut().primary_has_schedule = *has_schedule;
             }
+            BackupChange::AddStorageKey {
+                key,
+                keys,
+                previous_id,
+                previous_recovery_key,
+            } => {
+                self.check_backup_keys(*previous_id, *previous_recovery_key)?;
+                self.add_storage_key(*key, keys, at)?;
+            }
+            BackupChange::CopyPrimaryKeys { id, keys } => self.copy_primary_keys(*id, keys, at)?,
             BackupChange::Request | BackupChange::Start { .. }
                 if self.backup_status.schedule.is_none() =>
             {
@@ -160,11 +182,15 @@ impl ClusterState {
         }
         status.run = None;
         let message = format!(
-            "backups scheduled every {} s to {}, keeping {}",
+            "backups scheduled every {} s to {}",
             schedule.interval_ms / 1_000,
             schedule.storage,
-            schedule.keep
         );
+        // Events are replicated state, so an entry of version 0.2 must get the text that it had.
+        let message = match schedule.retention {
+            Some(_) => message,
+            None => format!("{message}, keeping {}", schedule.keep),
+        };
         self.emit("backup.schedule", message, at);
         Ok(())
     }
@@ -189,6 +215,12 @@ impl ClusterState {
             Some(_) => &mut status.scheduled,
             None => &mut status.manual,
         };
+        if !report.name.is_empty() {
+            results.not_pruned = match &report.not_pruned {
+                Some(NotPruned::Failed(why)) => Some(NotPruned::Failed(one_line(why))),
+                other => other.clone(),
+            };
+        }
         let failures = results.failure.take().map_or(0, |failure| failure.count);
         if let Some(error) = report.error.as_deref().map(one_line) {
             let message = format!("backup failed: {error}");
@@ -226,7 +258,7 @@ impl ClusterState {
         Ok(())
     }
 
-    fn backup_status_mut(&mut self) -> &mut BackupStatus {
+    pub(super) fn backup_status_mut(&mut self) -> &mut BackupStatus {
         self.mark_dirty(Key::BackupStatus);
         Arc::make_mut(&mut self.backup_status)
     }

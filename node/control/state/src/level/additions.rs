@@ -1,7 +1,8 @@
 //! The one list of the commands and fields that need more than the lowest feature level.
 
 use crate::ClusterCommand::{self, Fleet, Topics};
-use crate::cluster::SiteChange;
+use crate::ControlCommand;
+use crate::cluster::{BackupChange, SiteChange};
 use crate::command::{Command, Op};
 use crate::site::{SiteCommand, SiteStep};
 use base::feature_level::V0_3;
@@ -175,7 +176,48 @@ pub const ADDITIONS: &[Addition] = &[
             _ => false,
         }),
     },
+    Addition {
+        name: "state BackupChange::AddStorageKey",
+        level: V0_3,
+        usage: Usage::Cluster(|command| {
+            matches!(
+                backup_change(command),
+                Some(BackupChange::AddStorageKey { .. })
+            )
+        }),
+    },
+    Addition {
+        name: "state BackupChange::CopyPrimaryKeys",
+        level: V0_3,
+        usage: Usage::Cluster(|command| {
+            matches!(
+                backup_change(command),
+                Some(BackupChange::CopyPrimaryKeys { .. })
+            )
+        }),
+    },
+    Addition {
+        name: "cluster-types BackupSchedule::retention",
+        level: V0_3,
+        usage: Usage::Cluster(
+            |command| matches!(backup_change(command), Some(BackupChange::Set { schedule, .. }) if schedule.retention.is_some()),
+        ),
+    },
+    Addition {
+        name: "cluster-types BackupReport::not_pruned",
+        level: V0_3,
+        usage: Usage::Cluster(
+            |command| matches!(backup_change(command), Some(BackupChange::End { report, .. }) if report.not_pruned.is_some()),
+        ),
+    },
 ];
+
+fn backup_change(command: &ClusterCommand) -> Option<&BackupChange> {
+    match command {
+        ClusterCommand::Control(ControlCommand::Backup { change }) => Some(change),
+        _ => None,
+    }
+}
 
 /// A command, field or enum variant that an older version cannot apply.
 pub struct Addition {

@@ -3,10 +3,12 @@
 pub(crate) mod schedule;
 pub(crate) mod topics;
 
+use crate::access::handle_for;
+use crate::keys::responses::write_header;
 use crate::server::request::{ApiRequest, invalid};
 use api_types::backup::{
     BackupLogPart, BackupSettingsAnswer, BackupSnapshot, RecoveryKeyRequest, RestoredFromInfo,
-    SnapshotPart,
+    SnapshotPart, StorageKeyValue, StorageKeysResponse,
 };
 use api_types::header::WriteHeader;
 use api_types::params::{ALSO_FROM, FIRST_ENTRY, FROM_OFFSET, SNAPSHOT_INDEX, SNAPSHOT_TERM};
@@ -15,11 +17,12 @@ use base::sync::lock;
 use base::types::Term;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use std::sync::Mutex;
-
+use cluster_types::backup::{PRIMARY_KEYS_SECRET, STORAGE_KEYS_SECRET};
+use manager_api::security::storage_keys;
 use secrets::PublicKey;
 use state::ClusterState;
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 
 pub(crate) async fn settings(call: ApiRequest) -> Result<BackupSettingsAnswer, Error> {
     let (cluster, _) = call.cluster().await?;
@@ -43,8 +46,37 @@ pub(crate) async fn set_key(
 ) -> Result<WriteHeader, Error> {
     let public_key = serde_json::from_value::<PublicKey>(body.public_key.into())
         .map_err(|error| invalid(format!("`public_key`: {error}")))?;
-    call.commit(state::ControlCommand::RecoveryKeySet { public_key })
-        .await
+
+    let cluster = call.newest_cluster().await?;
+    let handle = handle_for(&call);
+    let outcome = handle.set_recovery_key(&cluster, public_key).await?;
+    Ok(write_header(&outcome))
+}
+
+/// Reads only this manager's state, so that backups can be listed and verified without a leader.
+pub(crate) async fn storage_keys(call: ApiRequest) -> Result<StorageKeysResponse, Error> {
+    let cluster = call.api.handle.cluster();
+    let recovery_key = cluster.backup.recovery_key;
+    Ok(StorageKeysResponse {
+        recovery_key: recovery_key.map(|key| key.public_key.to_string()),
+        keys: open_keys(&call, &cluster, STORAGE_KEYS_SECRET).await?,
+        primary_keys: open_keys(&call, &cluster, PRIMARY_KEYS_SECRET).await?,
+    })
+}
+
+async fn open_keys(
+    call: &ApiRequest,
+    cluster: &ClusterState,
+    secret: &str,
+) -> Result<Vec<StorageKeyValue>, Error> {
+    let Some((_, value)) = call.api.handle.open_secret(cluster, secret).await? else {
+        return Ok(Vec::new());
+    };
+    let keys = storage_keys::parse(&value).map(|(id, secret)| StorageKeyValue {
+        id,
+        secret: STANDARD.encode(secret),
+    });
+    Ok(keys.collect())
 }
 
 pub(crate) async fn adopt(call: ApiRequest) -> Result<WriteHeader, Error> {
@@ -59,6 +91,8 @@ pub(crate) async fn snapshot(call: ApiRequest) -> Result<BackupSnapshot, Error> 
     let started_ms = handle.clock().wall_ms();
     // A backup contains everything that was acknowledged before it was requested.
     let before = call.newest_cluster().await?;
+    // The snapshot must have the key that encrypts it, for the cluster that is restored from it.
+    handle.renew_storage_key().await?;
     // First, because a manager that cannot open the data key must not take a snapshot in vain.
     let sealed = handle.sealed_keys().await?;
     let done = handle.snapshot().await?;
@@ -87,6 +121,7 @@ pub(crate) async fn snapshot(call: ApiRequest) -> Result<BackupSnapshot, Error> 
             .filter(|name| !cluster_types::is_internal_secret(name))
             .count() as u64,
         recovery_key: key.map(|key| key.public_key.to_string()),
+        storage_key: cluster.backup.storage_key_id(),
         sealed: (sealed.iter())
             .map(|(name, sealed)| (name.clone(), sealed.as_str().to_owned()))
             .collect(),
@@ -118,11 +153,13 @@ pub(crate) async fn log(call: ApiRequest) -> Result<BackupLogPart, Error> {
     let handle = &call.api.handle;
     // An archive contains everything that was acknowledged before the request.
     call.newest_cluster().await?;
+    handle.renew_storage_key().await?;
     let read = handle.read_log(call.required(&FIRST_ENTRY)).await?;
     Ok(BackupLogPart {
         cluster_id: handle.status().cluster_id,
         data: STANDARD.encode(read.encoded),
         applied_index: read.applied,
+        storage_key: handle.cluster().backup.storage_key_id(),
     })
 }
 

@@ -10,7 +10,8 @@ use api_types::backup::{
 use api_types::conditions::{ConditionKind, HealthCondition};
 use api_types::header::WriteHeader;
 use base::error::{Code, Error};
-use cluster_types::backup_schedule::CREDENTIALS_SECRET;
+use base::feature_level::V0_3;
+use cluster_types::backup_schedule::{CREDENTIALS_SECRET, NotPruned};
 use manager_api::backup::StorageCheck;
 use secrets::Plaintext;
 use state::cluster::BackupChange;
@@ -22,9 +23,14 @@ const REPORT_BYTES_MAX: usize = 128 << 10;
 
 pub(crate) async fn set(call: ApiRequest) -> Result<WriteHeader, Error> {
     let BackupScheduleRequest {
-        schedule,
+        mut schedule,
         variables,
     } = body(&call)?;
+    if schedule.keep != 0 || schedule.without_secrets {
+        let error = invalid("a new schedule has neither `keep` nor `without_secrets`");
+        return Err(error.hint("use the CLI of this version, or set `retention`"));
+    }
+    schedule.retention.get_or_insert_default();
     schedule.check().map_err(invalid)?;
     if variables.contains_key("AWS_SESSION_TOKEN") {
         let error =
@@ -38,11 +44,14 @@ pub(crate) async fn set(call: ApiRequest) -> Result<WriteHeader, Error> {
         return Err(invalid("the variables of the storage exceed 16 KiB"));
     }
     let (cluster, handle) = (call.newest_cluster().await?, &call.api.handle);
-    // Also without secrets: the first one would make all later backups fail.
-    if cluster.backup.recovery_key.is_none() && !schedule.without_secrets {
-        let message =
-            "there is no recovery key, so backups would not contain the values of secrets";
-        let hint = "run `seaworthy backup key` and keep its output outside the cluster, or use --without-secrets";
+    if handle.borrow_status().feature_level < V0_3 {
+        let message = format!("a new schedule is encrypted, which needs feature level {V0_3}");
+        let hint = "run `seaworthy cluster upgrade`; an existing schedule keeps running";
+        return Err(Error::new(Code::Conflict, message).hint(hint));
+    }
+    if cluster.backup.recovery_key.is_none() {
+        let message = "there is no recovery key, so backups could not be encrypted";
+        let hint = "run `seaworthy backup key`, and keep its output outside the cluster";
         return Err(Error::new(Code::Conflict, message).hint(hint));
     }
     let has_credentials = !variables.is_empty();
@@ -90,7 +99,12 @@ pub(crate) async fn check_storage(call: ApiRequest) -> Result<StorageChecked, Er
     })
 }
 
-pub(crate) async fn report(call: ApiRequest, report: BackupReport) -> Result<WriteHeader, Error> {
+pub(crate) async fn report(
+    call: ApiRequest,
+    mut report: BackupReport,
+) -> Result<WriteHeader, Error> {
+    // The command itself tells its user, and no later backup would clear the warning.
+    report.not_pruned = None;
     let bytes: usize = report
         .volumes
         .iter()
@@ -153,6 +167,20 @@ pub(crate) fn conditions(cluster: &ClusterState, now_ms: u64) -> Vec<HealthCondi
             found.push(ConditionKind::BackupFailed.of(kind, message));
         }
     }
+    if let Some(NotPruned::Failed(why)) = &status.scheduled.not_pruned {
+        let message = format!("the scheduled backup was stored, but pruning failed: {why}");
+        found.push(ConditionKind::BackupFailed.of("pruning", message));
+    }
+    if status.schedule.is_some() && cluster.backup.storage_key.is_none() {
+        let next = match cluster.backup.recovery_key {
+            Some(_) => "seaworthy cluster upgrade",
+            None => "seaworthy backup key; after an upgrade, also: seaworthy cluster upgrade",
+        };
+        found.push(HealthCondition {
+            next: next.to_owned(),
+            ..ConditionKind::BackupUnencrypted.of("", "scheduled backups are not encrypted")
+        });
+    }
     found
 }
 
@@ -172,6 +200,7 @@ mod tests {
         Arc::make_mut(&mut cluster.backup_status).primary_has_schedule = true;
         assert_eq!(conditions(&cluster, 0).len(), 1);
         Arc::make_mut(&mut cluster.backup_status).schedule = Some(Default::default());
-        assert!(conditions(&cluster, 0).is_empty());
+        let kinds = Vec::from_iter(conditions(&cluster, 0).into_iter().map(|found| found.kind));
+        assert_eq!(kinds, [ConditionKind::BackupUnencrypted.of("", "").kind]);
     }
 }

@@ -277,6 +277,7 @@ handlers! {
     ShowBackupSettings => backup::settings,
     ReadBackupLog => backup::log,
     SetRecoveryKey => backup::set_key,
+    ReadStorageKeys => backup::storage_keys,
     SetBackupSchedule => backup::schedule::set,
     RunBackupSchedule => backup::schedule::run,
     RemoveBackupSchedule => backup::schedule::remove,

@@ -13,6 +13,7 @@ use base::types::Consistency;
 use base::view::record_hash;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use cluster_types::backup::STORAGE_KEYS_SECRET;
 use fleet::Fleet;
 use kv::site::{Cursor, Feed, FeedQuery};
 use manager_api::Handle;
@@ -90,6 +91,7 @@ pub(crate) async fn catalog(
         source,
         digest,
         objects,
+        storage_key: cluster.backup.storage_key.map(|key| key.id),
         has_backup_schedule: cluster.backup_status.schedule.is_some(),
     })
 }
@@ -153,7 +155,7 @@ pub(crate) async fn objects(
             .fleet
             .secrets
             .get(name)
-            .filter(|_| !cluster_types::is_internal_secret(name))
+            .filter(|_| !cluster_types::is_internal_secret(name) || name == STORAGE_KEYS_SECRET)
         {
             let secret = SiteSecret {
                 version: secret.newest(),

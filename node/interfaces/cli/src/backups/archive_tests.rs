@@ -47,8 +47,12 @@ impl StorageDriver for Memory {
     }
 
     fn read(&self, name: &str, range: Range<u64>) -> BoxFuture<'static, Result<Bytes, Error>> {
-        let range = range.start as usize..range.end as usize;
-        Box::pin(ready(Ok(self.objects.lock().unwrap()[name].slice(range))))
+        let found = self.objects.lock().unwrap().get(name).cloned();
+        let found = found.ok_or(Error::NotFound(name.to_owned()));
+        let part = |object: Bytes| {
+            object.slice(range.start as usize..object.len().min(range.end as usize))
+        };
+        Box::pin(ready(found.map(part)))
     }
 
     fn list(&self) -> BoxFuture<'static, Result<Vec<Object>, Error>> {

@@ -1,5 +1,6 @@
 //! The command line of backups.
 
+use super::retention::RetentionFlags;
 use crate::args::{nonzero_duration, to_millis};
 use base::types::ClusterId;
 use clap::{Args, Subcommand};
@@ -9,21 +10,32 @@ use std::time::Duration;
 const CREATE_HELP: &str = "\
 Examples:
   seaworthy backup create --storage /mnt/backups
-  seaworthy backup create --storage s3://my-bucket/seaworthy --keep 28 --tag before-upgrade
+  seaworthy backup create --storage s3://my-bucket/seaworthy --keep-daily 7d --tag before-upgrade
   seaworthy backup create --storage /mnt/backups --exclude-topic logs
 
 The backup is taken while the cluster is running, includes all topics, and is verified after it is
 stored. For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, for other providers,
-AWS_ENDPOINT_URL. For scheduled backups, see `seaworthy backup schedule`.";
+AWS_ENDPOINT_URL. With any --keep flag, older backups are pruned afterwards. For scheduled backups,
+see `seaworthy backup schedule`.";
 
 const SCHEDULE_HELP: &str = "\
 Examples:
   seaworthy backup schedule set --storage s3://my-bucket/seaworthy
-  seaworthy backup schedule set --storage /mnt/backups --every 1h --keep 48 --all-volumes
+  seaworthy backup schedule set --storage /mnt/backups --every 1h --keep-daily 90d --all-volumes
 
 The managers check the storage, and the first backup starts immediately. For S3, set the same AWS_
 variables as for `backup create`; the cluster stores them encrypted. A directory must already exist
-and be shared by all managers, such as an NFS mount.";
+and be shared by all managers, such as an NFS mount. The cluster needs a recovery key. It prunes
+after each backup, unless its credentials may not delete; then run `seaworthy backup prune`.";
+
+const PRUNE_HELP: &str = "\
+Examples:
+  seaworthy backup prune --storage /mnt/backups --keep-daily 30d --dry-run
+  seaworthy backup prune --storage s3://my-bucket/seaworthy --keep-daily 90d --recovery-key-file key.txt
+
+With the recovery key it needs no cluster, so it can run on a machine that has the only credentials
+that may delete. It is safe while backups are created. It does not use the schedule's policy, so
+--keep-daily is required.";
 
 const RESTORE_HELP: &str = "\
 Example:
@@ -83,9 +95,11 @@ pub enum Backup {
     Create {
         #[command(flatten)]
         place: StorageArgs,
-        /// Number of this cluster's backups to keep; older ones are removed afterwards
-        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
-        keep: Option<u32>,
+        #[command(flatten)]
+        retention: RetentionFlags,
+        /// Create an unencrypted backup without secret values, if there is no recovery key
+        #[arg(long)]
+        without_secrets: bool,
         /// Take the snapshot on this manager [default: the most up-to-date follower]
         #[arg(long, value_name = "NAME")]
         node: Option<String>,
@@ -118,13 +132,24 @@ pub enum Backup {
         /// Exclude uploaded images from backups
         #[arg(long)]
         without_images: bool,
-        /// Create backups even if they cannot include secret values
+        /// Create unencrypted backups without secret values, if there is no recovery key
         #[arg(long)]
         without_secrets: bool,
         #[command(flatten)]
         topics: TopicFlags,
     },
-    /// List backups
+    /// Remove the backups that a retention policy does not keep
+    #[command(after_help = PRUNE_HELP)]
+    Prune {
+        #[command(flatten)]
+        place: StorageArgs,
+        #[command(flatten)]
+        retention: RetentionFlags,
+        /// Only list the backups that would be removed
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// List backups, and show the size of the storage
     #[command(visible_alias = "list")]
     Ls {
         #[command(flatten)]
@@ -147,8 +172,9 @@ pub enum Backup {
         /// Configuration file of the first manager [env: SEAWORTHY_CONFIG]
         #[arg(long, short, value_name = "FILE")]
         config: Option<String>,
-        #[command(flatten)]
-        key: KeySource,
+        /// Discard all secret values; an encrypted backup still needs a recovery key or its cluster
+        #[arg(long)]
+        without_secrets: bool,
         /// Adopt the workers of the old cluster immediately, as `backup adopt` does
         #[arg(long)]
         adopt_workers: bool,
@@ -215,14 +241,15 @@ pub enum Backup {
         name: Option<String>,
         #[command(flatten)]
         place: StorageArgs,
-        #[command(flatten)]
-        key: KeySource,
+        /// Discard all secret values; an encrypted backup still needs a recovery key or its cluster
+        #[arg(long)]
+        without_secrets: bool,
         #[command(flatten)]
         topics: TopicFlags,
     },
-    /// Create the recovery key, which decrypts the secrets in backups; it is shown only once
+    /// Create the recovery key, which decrypts backups; it is shown only once
     Key {
-        /// Replace the existing key; older backups still need the old key
+        /// Replace the existing key; the secrets in older backups still need the old key
         #[arg(long)]
         replace: bool,
     },
@@ -250,9 +277,8 @@ pub enum Schedule {
         /// Interval between backups
         #[arg(long, value_name = "TIME", default_value = "6h", value_parser = nonzero_duration)]
         every: Duration,
-        /// Number of backups to keep, including manual ones in the same storage
-        #[arg(long, value_name = "COUNT", default_value_t = 28)]
-        keep: u32,
+        #[command(flatten)]
+        retention: RetentionFlags,
         #[command(flatten)]
         contents: ContentFlags,
     },
@@ -274,14 +300,15 @@ pub struct StorageArgs {
     /// Directory for a temporary copy of the backup [env: TMPDIR] [default: /tmp]
     #[arg(long, value_name = "DIR")]
     pub temp_dir: Option<String>,
+    /// File containing the recovery key; - for standard input [env: SEAWORTHY_RECOVERY_KEY, the key
+    /// itself] [default: the cluster provides the keys of the storage]
+    #[arg(long, value_name = "FILE")]
+    pub recovery_key_file: Option<String>,
 }
 
 /// What a backup contains.
 #[derive(Clone, Debug, Args)]
 pub struct ContentFlags {
-    /// Create the backup even if it cannot include secret values
-    #[arg(long)]
-    pub without_secrets: bool,
     #[command(flatten)]
     pub topics: TopicFlags,
     #[command(flatten)]

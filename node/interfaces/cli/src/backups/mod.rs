@@ -5,11 +5,15 @@ pub mod args;
 pub mod loss;
 mod output;
 pub mod restore;
+mod retention;
 mod schedule;
+mod storage;
 
 #[cfg(test)]
 mod archive_tests;
 pub mod volumes;
+
+pub(crate) use storage::open;
 
 use crate::backups::args::{Backup, KeySource, StorageArgs};
 use crate::{CommandOutput, Context, Error, Exit, HostCommand, Output};
@@ -19,6 +23,7 @@ use backup::archive::list;
 use backup::fetched::{FetchedBackup, Until};
 use backup::log::list_log;
 use backup::records::list_parts;
+use backup::usage::Usage;
 use base::types::Index;
 use client::remote::Remote;
 use operator::backups::archive::Archive;
@@ -27,30 +32,27 @@ use operator::backups::restore_topic::RestoreTopic;
 use operator::backups::topics::TopicChoice;
 use operator::backups::volumes::{Restore, VolumeChoice, verify};
 use operator::backups::{self, Options, Repository, adopt, newest_entry};
-use secrets::recovery::{PREFIX, RecoveryKey};
 use serde_json::json;
 use std::sync::Arc;
+use storage::{open_for_writing, open_with, recovery_keys, temp_parent};
 
-/// The variable with the default storage.
-const STORAGE_VARIABLE: &str = "SEAWORTHY_BACKUP_STORAGE";
-/// The variable with the recovery key.
-const KEY_VARIABLE: &str = "SEAWORTHY_RECOVERY_KEY";
 /// Follows a new recovery key on stderr, so that a file gets only the key.
 const KEY_NOTE: &str = "\
 This is the recovery key. It will not be shown again, and the cluster does not store it.
-Keep it outside the cluster: after a total loss, it decrypts the secrets in all later backups.
+Keep it outside the cluster: after a total loss, nothing else decrypts your backups.
 ";
 
 pub async fn run(
     verb: Backup,
-    remote: impl FnOnce() -> Result<Remote, Error>,
+    remote: impl Fn() -> Result<Remote, Error>,
     output: Output,
     context: &Context,
 ) -> Result<Exit, Error> {
     let answer = match verb {
         Backup::Create {
             place,
-            keep,
+            retention,
+            without_secrets,
             node,
             tag,
             full,
@@ -60,11 +62,11 @@ pub async fn run(
             let options = Options {
                 node,
                 tag,
-                keep,
+                retention: retention.if_given()?,
                 is_full: full,
                 skips_unavailable_topics: false,
                 without_images: volumes.without_images,
-                without_secrets: contents.without_secrets,
+                without_secrets,
                 topics: topics.into(),
                 volumes: VolumeChoice {
                     volumes: volumes.volumes,
@@ -75,7 +77,7 @@ pub async fn run(
                 },
             };
             let remote = remote()?;
-            let created = match open(&place, true, context) {
+            let created = match open_for_writing(&place, context).await {
                 Ok(repository) => Box::pin(backups::create(&remote, &repository, &options)).await,
                 Err(error @ Error::Usage { .. }) => return Err(error),
                 Err(error) => Err(error),
@@ -85,7 +87,8 @@ pub async fn run(
         }
         Backup::Schedule(verb) => Box::pin(schedule::run(verb, remote()?, context)).await?,
         Backup::RestoreImages { name, place } => {
-            let (remote, storage) = (remote()?, open(&place, false, context)?.storage);
+            let storage = open(&place, &remote, context).await?.storage;
+            let remote = remote()?;
             let progress = |line: &str| context.note(line);
             let restoring = backups::images::restore(&remote, &storage, name, &progress);
             volumes::restored("image", Box::pin(restoring).await?)
@@ -99,7 +102,7 @@ pub async fn run(
         } => {
             let restore = Restore {
                 remote: &remote()?,
-                storage: &open(&place, false, context)?.storage,
+                storage: &open(&place, &remote, context).await?.storage,
                 volumes,
                 replace,
                 into,
@@ -118,7 +121,7 @@ pub async fn run(
         } => {
             let restore = RestoreTopic {
                 remote: &remote()?,
-                repository: &open(&place, false, context)?,
+                repository: &open(&place, &remote, context).await?,
                 backup,
                 until: Until {
                     entry: None,
@@ -150,7 +153,7 @@ pub async fn run(
         } => {
             let archive = Archive {
                 remote: &remote()?,
-                repository: &open(&place, true, context)?,
+                repository: &open_for_writing(&place, context).await?,
                 interval,
                 once,
                 backups: Options {
@@ -164,21 +167,32 @@ pub async fn run(
             };
             output::archived(&archive.run().await?)
         }
+        Backup::Prune {
+            place,
+            retention,
+            dry_run,
+        } => {
+            let policy = retention.explicit_policy()?;
+            let repository = open(&place, &remote, context).await?;
+            Box::pin(retention::prune(&repository, policy, dry_run)).await?
+        }
         Backup::Ls { place } => {
-            let storage = open(&place, false, context)?.storage;
+            let storage = open(&place, &remote, context).await?.storage;
             let local = |error: backup::Error| Error::local(error.to_string(), "");
             let log = list_log(&storage).await.map_err(local)?;
             let records = list_parts(&storage).await.map_err(local)?;
-            output::listing(&list(&storage).await.map_err(local)?, &log, &records)
+            let listed = list(&storage).await.map_err(local)?;
+            let usage = Usage::measure(&storage, &listed, context.env.clock.wall_ms()).await;
+            output::listing(&listed, &log, &records, usage.map_err(local)?)
         }
         Backup::Verify { name, place } => {
-            output::verified(&fetch::verify(&open(&place, false, context)?, name).await?)
+            output::verified(&fetch::verify(&open(&place, &remote, context).await?, name).await?)
         }
         Backup::Restore {
             name,
             place,
             config,
-            key,
+            without_secrets,
             adopt_workers,
             to_entry,
             to_time,
@@ -195,7 +209,8 @@ pub async fn run(
                 until,
                 topics: topics.into(),
             };
-            let mut backup = fetch(selection, &place, &key, context).await?;
+            let (_, mut backup) =
+                fetch(selection, &place, without_secrets, &remote, context).await?;
             // A restore needs no endpoints.
             if let Ok(remote) = remote() {
                 backup.cluster_entry = newest_entry(remote, &backup.manifest).await;
@@ -212,7 +227,7 @@ pub async fn run(
         Backup::Drill {
             name,
             place,
-            key,
+            without_secrets,
             topics,
         } => {
             let began = context.env.clock.now();
@@ -221,9 +236,9 @@ pub async fn run(
                 until: Until::default(),
                 topics: topics.into(),
             };
-            let mut backup = fetch(selection, &place, &key, context).await?;
-            let damaged_volumes =
-                verify(&open(&place, false, context)?.storage, &backup.manifest).await;
+            let (repository, mut backup) =
+                fetch(selection, &place, without_secrets, &remote, context).await?;
+            let damaged_volumes = verify(&repository.storage, &backup.manifest).await;
             let fetch_time = context.env.clock.now().since(began);
             backup.cluster_entry = newest_entry(remote()?, &backup.manifest).await;
             return context
@@ -262,6 +277,7 @@ pub(crate) async fn temporary_copy(
     let mut place = StorageArgs {
         storage: None,
         temp_dir,
+        recovery_key_file: None,
     };
     let storage = backups::temp_dir(temp_parent(&place, context))?;
     place.storage = Some(storage.path().display().to_string());
@@ -275,96 +291,31 @@ pub(crate) async fn temporary_copy(
         },
         ..Options::default()
     };
-    backups::create(remote, &open(&place, true, context)?, &options).await?;
+    let keys = recovery_keys(key.recovery_key_file.as_ref(), context)?;
+    let repository = open_for_writing(&place, context).await?;
+    backups::create(remote, &repository, &options).await?;
     let selection = Selection {
         topics,
         ..Selection::default()
     };
-    let mut backup = fetch(selection, &place, key, context).await?;
+    let keys = (!key.without_secrets).then_some(&keys[..]);
+    let mut backup = fetch::fetch(&repository, selection, keys).await?;
     backup.dirs.push(Arc::new(storage));
     Ok(backup)
 }
 
-/// The storage of backups that flags and variables select.
-pub(crate) fn open(
-    place: &StorageArgs,
-    writes: bool,
-    context: &Context,
-) -> Result<Repository, Error> {
-    let location = location(place.storage.as_ref(), context)?;
-    Ok(Repository {
-        storage: context.storage(location, writes)?,
-        keys: Default::default(),
-        temp_parent: temp_parent(place, context).to_owned(),
-        env: context.env.clone(),
-    })
-}
-
-fn location<'a>(flag: Option<&'a String>, context: &'a Context) -> Result<&'a String, Error> {
-    flag.or(context.variables.get(STORAGE_VARIABLE))
-        .ok_or_else(|| {
-            let hint = format!(
-                "use --storage DIR or --storage s3://BUCKET/PREFIX, or set {STORAGE_VARIABLE}; \
-                 `seaworthy backup schedule show` prints the storage of the schedule"
-            );
-            Error::usage("missing --storage", hint)
-        })
-}
-
-fn temp_parent<'a>(place: &'a StorageArgs, context: &'a Context) -> &'a str {
-    let variable = context.variables.get("TMPDIR").map(String::as_str);
-    place.temp_dir.as_deref().or(variable).unwrap_or("/tmp")
-}
-
+/// Downloads a backup for a restore.
 async fn fetch(
     selection: Selection,
     place: &StorageArgs,
-    key: &KeySource,
+    without_secrets: bool,
+    remote: impl FnOnce() -> Result<Remote, Error>,
     context: &Context,
-) -> Result<FetchedBackup, Error> {
-    let repository = open(place, false, context)?;
-    fetch::fetch(&repository, selection, || recovery_key(key, context)).await
-}
+) -> Result<(Repository, FetchedBackup), Error> {
+    let keys = recovery_keys(place.recovery_key_file.as_ref(), context)?;
+    let repository = open_with(place, &keys, remote, context).await?;
 
-/// Reads the recovery key; none if the operator gives up the secrets.
-fn recovery_key(source: &KeySource, context: &Context) -> Result<Option<RecoveryKey>, Error> {
-    if source.without_secrets {
-        return Ok(None);
-    }
-    let text = match (
-        &source.recovery_key_file,
-        context.variables.get(KEY_VARIABLE),
-    ) {
-        (Some(file), _) => String::from_utf8(context.read(file)?).unwrap_or_default(),
-        (None, Some(text)) => text.clone(),
-        (None, None) => {
-            let hint = format!(
-                "use --recovery-key-file FILE or set {KEY_VARIABLE}; without the key, \
-                 --without-secrets discards their values"
-            );
-            let message = "the backup contains secrets, which only the recovery key can decrypt";
-            return Err(Error::usage(message, hint));
-        }
-    };
-    let text = zeroize::Zeroizing::new(text);
-    let key = RecoveryKey::parse(key_in(&text)).map_err(|why| Error::usage(why, ""))?;
-    Ok(Some(key))
-}
-
-/// The first word that begins like a recovery key, or else the whole text.
-fn key_in(text: &str) -> &str {
-    let mut words = text.split_whitespace();
-    words.find(|word| word.starts_with(PREFIX)).unwrap_or(text)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::key_in;
-
-    #[test]
-    fn the_recovery_key_is_found_among_other_words() {
-        assert_eq!(key_in("swr-01\n\nThis is the recovery key.\n"), "swr-01");
-        assert_eq!(key_in("old key: swr-01 swr-02"), "swr-01");
-        assert_eq!(key_in("no key"), "no key");
-    }
+    let keys = (!without_secrets).then_some(&keys[..]);
+    let backup = Box::pin(fetch::fetch(&repository, selection, keys)).await?;
+    Ok((repository, backup))
 }

@@ -1,10 +1,12 @@
 //! What the commands of `backup` print.
 
-use crate::{CommandOutput, table};
+use crate::{CommandOutput, Exit, printable, table};
 use backup::Manifest;
 use backup::archive::ListedBackup;
 use backup::log::{LogPart, after};
 use backup::records::PartName;
+use backup::usage::{Usage, added_bytes};
+use cluster_types::backup_schedule::NotPruned;
 use operator::backups::Created;
 use operator::backups::adopt::Adoption;
 use operator::backups::archive::Archived;
@@ -20,6 +22,7 @@ pub(crate) fn created(created: &Created) -> CommandOutput {
         manifest,
         object,
         removed,
+        not_pruned,
         volumes,
     } = created;
     let rows = [
@@ -27,8 +30,8 @@ pub(crate) fn created(created: &Created) -> CommandOutput {
         ("cluster", manifest.cluster.to_string()),
         ("last entry", manifest.index.to_string()),
         ("taken on", manifest.node.clone()),
-        ("size", table::size(object.bytes)),
-        ("keys", keys_of(manifest)),
+        ("added", table::size(added_bytes(manifest, object.bytes))),
+        ("encrypted", encryption_of(manifest)),
         ("topics", topics_of(manifest)),
         ("removed", removed.len().to_string()),
     ];
@@ -42,9 +45,21 @@ pub(crate) fn created(created: &Created) -> CommandOutput {
         );
     }
     text += &transactions_warning(manifest);
+    text += encryption_warning(manifest);
     let mut json = to_json(manifest, object.bytes);
     json["removed"] = json!(removed);
+    json["not_pruned"] = json!(not_pruned);
     let mut answer = CommandOutput::new(json, text);
+    match not_pruned {
+        None => {}
+        Some(NotPruned::Denied) => {
+            answer.text += "nothing was pruned, because these credentials may not delete\n";
+        }
+        Some(NotPruned::Failed(why)) => {
+            answer.text += &format!("FAILED: pruning: {}\n", printable(why));
+            answer.exit = Exit::CheckFailed;
+        }
+    }
     super::volumes::describe(&mut answer, manifest, volumes);
     answer
 }
@@ -107,18 +122,19 @@ pub(crate) fn listing(
     listed: &[ListedBackup],
     log: &[LogPart],
     records: &[(PartName, u64)],
+    usage: Usage,
 ) -> CommandOutput {
     let row = |backup: &ListedBackup| {
         let name = backup.object.name.clone();
-        let size = table::size(backup.object.bytes);
         match &backup.manifest {
             Ok(manifest) => vec![
                 name,
                 table::time(manifest.time_ms),
                 manifest.index.to_string(),
-                size,
+                table::size(added_bytes(manifest, backup.object.bytes)),
                 topics_of(manifest),
-                keys_of(manifest),
+                volumes_of(manifest),
+                encryption_of(manifest),
                 table::or_dash(manifest.tag.as_ref()),
             ],
             Err(error) => {
@@ -127,7 +143,8 @@ pub(crate) fn listing(
                     name,
                     dash(),
                     dash(),
-                    size,
+                    table::size(backup.object.bytes),
+                    dash(),
                     dash(),
                     dash(),
                     error.to_string(),
@@ -139,9 +156,10 @@ pub(crate) fn listing(
         "name",
         "taken",
         "last entry",
-        "size",
+        "added",
         "topics",
-        "secrets",
+        "volumes",
+        "encrypted",
         "tag",
     ];
     let json = listed.iter().map(|backup| match &backup.manifest {
@@ -178,27 +196,63 @@ pub(crate) fn listing(
             logs.push(json!({ "cluster": cluster, "last_entry": last.last }));
         }
     }
-    CommandOutput::new(
-        json!({ "backups": json.collect::<Vec<Value>>(), "logs": logs }),
-        text,
-    )
+    text += &format!(
+        "the storage holds {}, of which {} were added in the last 24 hours\n",
+        table::size(usage.total_bytes),
+        table::size(usage.last_day_bytes)
+    );
+    let json = json!({
+        "backups": json.collect::<Vec<Value>>(),
+        "logs": logs,
+        "total_bytes": usage.total_bytes,
+        "last_day_bytes": usage.last_day_bytes,
+    });
+    CommandOutput::new(json, text)
 }
 
 fn to_json(manifest: &Manifest, bytes: u64) -> Value {
     let mut json = serde_json::to_value(manifest).unwrap_or_default();
     json["name"] = json!(manifest.object_name());
     json["bytes"] = json!(bytes);
+    json["added_bytes"] = json!(added_bytes(manifest, bytes));
     json
 }
 
-/// Whether the backup contains the key of the secrets.
-fn keys_of(manifest: &Manifest) -> String {
-    let text = if manifest.sealed.is_empty() {
-        "no key"
+fn encryption_of(manifest: &Manifest) -> String {
+    let text = if manifest.is_encrypted() {
+        "yes"
+    } else if manifest.sealed.is_empty() {
+        "no"
     } else {
-        "sealed"
+        "only secrets"
     };
     text.to_owned()
+}
+
+/// A line that says why a new backup is plaintext; empty if it is not.
+fn encryption_warning(manifest: &Manifest) -> &'static str {
+    match manifest.recovery_key {
+        _ if manifest.is_encrypted() => "",
+        None => "the backup is not encrypted: create a recovery key with `seaworthy backup key`\n",
+        Some(_) => "the backup is not encrypted: that needs `seaworthy cluster upgrade`\n",
+    }
+}
+
+/// The first names of the volumes in a backup.
+fn volumes_of(manifest: &Manifest) -> String {
+    const NAMES_MAX: usize = 4;
+
+    let stored = manifest.volumes.iter().filter(|it| it.error.is_none());
+    let names = Vec::from_iter(stored.map(|volume| volume.name.as_str()));
+    match names.len() {
+        0 => "none".to_owned(),
+        1..=NAMES_MAX => names.join(", "),
+        count => format!(
+            "{}, {} more",
+            names[..NAMES_MAX].join(", "),
+            count - NAMES_MAX
+        ),
+    }
 }
 
 /// A line that names the topics whose transactions a restore may have in part; empty if none.

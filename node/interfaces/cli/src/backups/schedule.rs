@@ -10,7 +10,9 @@ use api_types::operations::{
     ShowBackupSettings,
 };
 use client::remote::Remote;
-use cluster_types::backup_schedule::{BackupReport, BackupSchedule, BackupStatus, is_directory};
+use cluster_types::backup_schedule::{
+    BackupReport, BackupSchedule, BackupStatus, NotPruned, is_directory,
+};
 use serde_json::json;
 use std::time::Duration;
 
@@ -18,6 +20,8 @@ use std::time::Duration;
 const SET_TIMEOUT: Duration = Duration::from_secs(100);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const DOES_NOT_PRUNE: &str =
+    "the cluster does not prune, because it may not delete: run `seaworthy backup prune` elsewhere";
 
 pub(super) async fn run(
     verb: Schedule,
@@ -28,15 +32,16 @@ pub(super) async fn run(
         Schedule::Set {
             storage,
             every,
-            keep,
+            retention,
             contents,
         } => {
             let (topics, volumes) = (contents.topics, contents.volumes);
             let schedule = BackupSchedule {
-                storage: super::location(storage.as_ref(), context)?.clone(),
+                storage: super::storage::location(storage.as_ref(), context)?.clone(),
                 interval_ms: to_millis(every),
-                keep,
-                without_secrets: contents.without_secrets,
+                retention: Some(retention.policy()?),
+                keep: 0,
+                without_secrets: false,
                 topics: topics.topics,
                 excluded_topics: topics.excluded,
                 without_topics: topics.without_topics,
@@ -92,7 +97,8 @@ async fn run_now(remote: &Remote, context: &Context) -> Result<CommandOutput, Er
         }
         if status.ended_run > requested.index {
             let text = describe(&status, remote).await?;
-            let has_passed = status.scheduled.failure.is_none();
+            let has_passed = status.scheduled.failure.is_none()
+                && !matches!(status.scheduled.not_pruned, Some(NotPruned::Failed(_)));
             return Ok(CommandOutput::of_check(json!(status), text, has_passed));
         }
     }
@@ -125,7 +131,7 @@ fn settings(schedule: &BackupSchedule) -> Vec<(&'static str, String)> {
     vec![
         ("storage", schedule.storage.clone()),
         ("every", humantime::format_duration(interval).to_string()),
-        ("keep", schedule.keep.to_string()),
+        ("keep", super::retention::describe(&schedule.retention())),
         ("topics", topics),
         ("volumes", volumes),
     ]
@@ -163,6 +169,11 @@ async fn describe(status: &BackupStatus, remote: &Remote) -> Result<String, Erro
                 format!("{}: {}", ago(failure.ended_ms), printable(&failure.error)),
             ));
         }
+    }
+    match &status.scheduled.not_pruned {
+        None => {}
+        Some(NotPruned::Denied) => rows.push(("pruning", DOES_NOT_PRUNE.to_owned())),
+        Some(NotPruned::Failed(why)) => rows.push(("FAILED (pruning)", printable(why).to_string())),
     }
     let mut text = table::pairs(&rows);
     if !volumes.is_empty() {

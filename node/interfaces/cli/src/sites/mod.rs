@@ -137,7 +137,7 @@ async fn seed(
     let standby = connect(global, context)?;
     let site = seed::standby_site(&standby).await?;
     let primary = connect(&named(global, &site.peer.name), context)?;
-    let repository = crate::backups::open(place, false, context)?;
+    let repository = crate::backups::open(place, || Ok(primary.clone()), context).await?;
     let Seeded {
         backup,
         revision,

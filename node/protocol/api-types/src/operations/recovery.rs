@@ -9,7 +9,10 @@ macro_rules! recovery_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
         Read, Read, [], [];
     /// Sets the public recovery key, with which backups encrypt the cluster's encryption keys.
     SetRecoveryKey: PUT "/v1/backup/key" (Json<RecoveryKeyRequest>) -> Json<WriteHeader>,
-        Write, Admin + AllPermissions, [], [];
+        Write, Admin + AllPermissions, [], [Conflict, TooStale];
+    /// Returns the keys that encrypt backups, as this node knows them.
+    ReadStorageKeys: GET "/v1/backup/storage-keys" -> Json<StorageKeysResponse>,
+        Node, Admin, [], [TooStale, ReadOnly, ShuttingDown];
     /// Sets the backup schedule, after the managers have checked its storage.
     SetBackupSchedule: PUT "/v1/backup/schedule" (Json<BackupScheduleRequest>) -> Json<WriteHeader>,
         Write, Admin + AllPermissions, [], [Conflict, TooStale];
@@ -37,7 +40,7 @@ macro_rules! recovery_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Returns log entries for the archive. They contain all keys and their values. Entries that
     /// were compacted into a snapshot are no longer available.
     ReadBackupLog: GET "/v1/backup/log" -> Json<BackupLogPart>,
-        Node, Admin, [FIRST_ENTRY], [Compacted, NoLeader, Timeout, Overloaded, ShuttingDown, Poisoned];
+        Node, Admin, [FIRST_ENTRY], [Compacted, NoLeader, Timeout, TooStale, Overloaded, ShuttingDown, Poisoned];
     /// Returns the state of a partition without its records, for a backup.
     ReadBackupCheckpoint: GET "/v1/backup/topics/{name}/partitions/{partition}" -> Json<BackupCheckpoint>,
         PartitionRead, Admin, [TOPIC, PARTITION], [NotFound, Conflict, TooStale];

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::records::{Cut, CutPartition, PartName, PartWriter};
-use crate::removal::{announce, find_missing};
+use crate::removal::{announce, find_missing, withdraw};
 use crate::topics::{Definition, PartitionWriter, StoredPartition, StoredTopics, Topics};
 use stream::backup::Checkpoint;
 use stream_log::batch;
@@ -254,7 +254,7 @@ async fn no_backup_relies_on_objects_that_a_stalled_removal_may_still_delete() {
     let (world, reads) = (World::new(), [batch::empty(0, 19, 1)]);
     let (storage, slow) = (&world.storage, world.back_up_topic(8, &reads).await);
     let objects = world.partition_objects().into_iter().collect();
-    announce(storage, slow.position(), &objects).await.unwrap();
+    announce(storage, slow.cluster, &objects).await.unwrap();
     assert!(find_missing(storage, &slow).await.unwrap().is_some());
 
     let next = world.back_up_topic(9, &reads).await;
@@ -275,4 +275,76 @@ async fn a_backup_of_the_same_entry_is_newer_although_its_clock_is_behind() {
         .await
         .unwrap();
     assert!(second.position() > first.position());
+}
+
+#[tokio::test]
+async fn thinning_frees_the_middle_but_spares_a_slow_backup_beside_it() {
+    let (world, reads) = (World::new(), [batch::empty(0, 19, 1)]);
+    let mut backups = Vec::new();
+    for minutes in [50, 70, 80, 90] {
+        backups.push(world.back_up_topic(minutes * 60_000, &reads).await);
+    }
+    let mut slow = backups[0].clone();
+    slow.time_ms = 75 * 60_000;
+    world
+        .store_partition(&slow.object_name(), &reads)
+        .await
+        .unwrap();
+
+    let policy = Retention {
+        last: 1,
+        all_ms: 0,
+        ..Retention::default()
+    };
+    let plan = Plan::new(&world.storage, slow.cluster, &policy, None, u64::MAX)
+        .await
+        .unwrap();
+    plan.carry_out(&world.storage).await.unwrap();
+
+    assert_eq!(plan.removed, backups[1..3]);
+    let left = world.partition_objects();
+    let owners = Vec::from_iter(left.iter().filter_map(|name| name.split(['-', '.']).nth(3)));
+    assert_eq!(owners, ["3000000", "4500000", "5400000"]);
+}
+
+#[tokio::test]
+async fn a_backup_that_misses_objects_displaces_no_intact_one() {
+    let (world, reads) = (World::new(), [batch::empty(0, 19, 1)]);
+    world.back_up_topic(8, &reads).await;
+    let broken = world.back_up_topic(9, &reads).await;
+    world
+        .storage
+        .delete(&world.partition_objects()[1])
+        .await
+        .unwrap();
+
+    let removed = remove_old(&world.storage, broken.position(), 1)
+        .await
+        .unwrap();
+    assert!(removed.is_empty(), "{removed:?}");
+}
+
+#[tokio::test]
+async fn without_deletes_a_backup_is_withdrawn_and_pruning_writes_nothing() {
+    let (world, reads) = (World::new(), [batch::empty(0, 19, 1)]);
+    let storage = &world.storage;
+    world.back_up_topic(8, &reads).await;
+    let withdrawn = world.back_up_topic(9, &reads).await;
+    let newest = world.back_up_topic(10, &reads).await;
+    storage.put_bytes(APPEND_ONLY, "on".into()).await.unwrap();
+
+    withdraw(storage, &withdrawn.object_name()).await.unwrap();
+    assert_eq!(list(storage).await.unwrap().len(), 2);
+
+    let before = storage.list().await.unwrap();
+    let denied = remove_old(storage, newest.position(), 1).await;
+    assert!(matches!(
+        denied,
+        Err(Error::Storage(StorageError::Denied(_)))
+    ));
+    assert_eq!(storage.list().await.unwrap(), before);
+
+    world.objects.lock().unwrap().remove(APPEND_ONLY);
+    remove_old(storage, newest.position(), 1).await.unwrap();
+    assert_eq!(storage.list().await.unwrap().len(), 2);
 }

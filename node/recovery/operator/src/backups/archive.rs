@@ -17,7 +17,6 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::remote::{Error, Remote, decode};
 use rt::Instant;
-use rt::storage::Storage;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -34,6 +33,9 @@ const FAILURES_MAX: u32 = 20;
 const REPORT_INTERVAL: Duration = Duration::from_secs(20);
 /// Health has a warning if the topics are behind by this time and two intervals.
 const LAG_MAX: Duration = Duration::from_secs(60);
+
+/// A read from this entry returns no entries.
+const BEYOND_THE_LOG: Index = Index(1 << 62);
 
 const NO_TOPICS: &str = "WARNING: a restore of the newest backup would lose the records of topics";
 
@@ -62,10 +64,12 @@ pub struct Archived {
 /// The part of the log that is read, and the part that is stored.
 struct Archiver<'a> {
     remote: &'a Remote,
-    storage: Storage,
+    repository: &'a Repository,
     cluster: ClusterId,
     /// The last entry in the newest backup.
     backup: Index,
+    /// The id of the storage key of that backup.
+    backup_key: u64,
     /// The topics whose records are not in that backup.
     left_out: BTreeSet<String>,
     /// The next entry to store.
@@ -96,7 +100,6 @@ impl Archive<'_> {
 
     /// Sets `lacks_topics` when the newest backup lacks chosen topics.
     async fn archive(&self, lacks_topics: &AtomicBool) -> Result<Archived, Error> {
-        let storage = &self.repository.storage;
         let check_topics = |archiver: &Archiver<'_>| {
             let lacks = archiver
                 .left_out
@@ -108,7 +111,7 @@ impl Archive<'_> {
             lacks_topics.store(lacks, Ordering::Relaxed);
         };
         let mut archiver = loop {
-            match Archiver::begin(self.remote, storage).await? {
+            match Archiver::begin(self.remote, self.repository).await? {
                 Some(archiver) => break archiver,
                 None => self.back_up().await?,
             }
@@ -127,7 +130,10 @@ impl Archive<'_> {
             if stores {
                 archiver.stored_at = now;
             }
-            let result = archiver.read_new_entries(stores).await;
+            let mut result = archiver.read_new_entries(stores).await;
+            if result.is_ok() && archiver.backup_key != self.repository.keys.current().id {
+                result = self.follow_new_key(&mut archiver).await;
+            }
             match result {
                 Ok(()) if self.once => return topics.map(|()| archiver.summary()),
                 Ok(()) => {
@@ -148,7 +154,7 @@ impl Archive<'_> {
                         archiver.next
                     ));
                     self.back_up().await?;
-                    let again = Archiver::begin(self.remote, storage).await?;
+                    let again = Archiver::begin(self.remote, self.repository).await?;
                     archiver =
                         again.ok_or_else(|| local("the new backup is not in the storage"))?;
                     check_topics(&archiver);
@@ -188,6 +194,24 @@ impl Archive<'_> {
             created => created?,
         };
         (self.on_backup)(&created);
+        Ok(())
+    }
+
+    /// Makes sure that a backup has the new storage key. The key has changed with the recovery key
+    /// or the data key, so older backups no longer suffice to restore the secrets.
+    async fn follow_new_key(&self, archiver: &mut Archiver<'_>) -> Result<(), Error> {
+        let id = self.repository.keys.current().id;
+        let backups = manifests_of(&self.repository.storage, archiver.cluster).await;
+        if backups
+            .map_err(local)?
+            .iter()
+            .all(|backup| backup.storage_key != id)
+        {
+            (self.progress)("the cluster has a new storage key: creating a new backup");
+            self.back_up().await?;
+        }
+
+        archiver.backup_key = id;
         Ok(())
     }
 
@@ -291,11 +315,16 @@ impl Archive<'_> {
 
 impl<'a> Archiver<'a> {
     /// Continues the log after the newest backup of the cluster. None if it has no backup.
-    async fn begin(remote: &'a Remote, storage: &Storage) -> Result<Option<Self>, Error> {
+    async fn begin(remote: &'a Remote, repository: &'a Repository) -> Result<Option<Self>, Error> {
         let (cluster, _) = remote.members().await?;
         let cluster = cluster["cluster_id"].as_str().unwrap_or_default();
         let cluster = u64::from_str_radix(cluster, 16).map(ClusterId);
         let cluster = cluster.map_err(|_| local("the cluster has no id yet"))?;
+
+        // Any read of the log gets the key, before anything else is read or written.
+        let storage = &repository.storage;
+        read_log(remote, repository, cluster, BEYOND_THE_LOG).await?;
+
         let backups = manifests_of(storage, cluster).await.map_err(local)?;
         let Some(newest) = backups.iter().max_by_key(|manifest| manifest.position()) else {
             return Ok(None);
@@ -309,9 +338,10 @@ impl<'a> Archiver<'a> {
         let next = Index(last.0 + 1);
         Ok(Some(Archiver {
             remote,
-            storage: storage.clone(),
+            repository,
             cluster,
             backup: newest.index,
+            backup_key: newest.storage_key,
             left_out: left_out.unwrap_or_default(),
             next,
             waiting: (Vec::new(), next),
@@ -335,7 +365,7 @@ impl<'a> Archiver<'a> {
             let (read, applied) = if is_full {
                 (Vec::new(), next)
             } else {
-                self.read(next).await?
+                read_log(self.remote, self.repository, self.cluster, next).await?
             };
             let last = backup::log::decode_entries(&read).map_err(local)?;
             let last = last.last().map(|entry| Index(entry.index));
@@ -344,7 +374,7 @@ impl<'a> Archiver<'a> {
             self.waiting.1 = last.map_or(next, |last| Index(last.0 + 1));
             if is_full || is_last && stores && !self.waiting.0.is_empty() {
                 let part = self.waiting.0.clone();
-                let stored = store_part(&self.storage, self.cluster, part).await;
+                let stored = store_part(&self.repository.storage, self.cluster, part).await;
                 stored.map_err(local)?;
                 let next = self.waiting.1;
                 self.stored += next.0 - self.next.0;
@@ -356,31 +386,6 @@ impl<'a> Archiver<'a> {
         }
     }
 
-    /// Reads entries from the first manager that has them. Also returns its last applied entry.
-    async fn read(&self, from: Index) -> Result<(Vec<u8>, Index), Error> {
-        let mut failed = None;
-        for address in managers(self.remote, None).await? {
-            let call = Call::<ReadBackupLog>::new().with(&FIRST_ENTRY, from);
-            match self.remote.send_at(&address, call).await {
-                Ok(json) => {
-                    let part: BackupLogPart = decode(json)?;
-                    if part.cluster_id != self.cluster {
-                        let message = format!(
-                            "{address} belongs to another cluster now, {}",
-                            part.cluster_id
-                        );
-                        let hint = "use another storage for it, and start the archive again";
-                        return Err(Error::local(message, hint));
-                    }
-                    let entries = STANDARD.decode(part.data).unwrap_or_default();
-                    return Ok((entries, part.applied_index));
-                }
-                Err(error) => failed = failed.or(Some(error)),
-            }
-        }
-        Err(failed.map_or_else(|| local("the cluster has no managers"), Error::Remote))
-    }
-
     fn summary(&self) -> Archived {
         Archived {
             cluster: self.cluster,
@@ -388,4 +393,41 @@ impl<'a> Archiver<'a> {
             stored: self.stored,
         }
     }
+}
+
+/// Reads entries from the first manager that has them. Also returns its last applied entry. If the
+/// cluster has a new storage key, the repository encrypts with it before any later entry is stored.
+async fn read_log(
+    remote: &Remote,
+    repository: &Repository,
+    cluster: ClusterId,
+    from: Index,
+) -> Result<(Vec<u8>, Index), Error> {
+    let mut failed = None;
+    for address in managers(remote, None).await? {
+        let call = Call::<ReadBackupLog>::new().with(&FIRST_ENTRY, from);
+        let part: BackupLogPart = match remote.send_at(&address, call).await {
+            Ok(json) => decode(json)?,
+            Err(error) => {
+                failed = failed.or(Some(error));
+                continue;
+            }
+        };
+
+        if part.cluster_id != cluster {
+            let message = format!(
+                "{address} belongs to another cluster now, {}",
+                part.cluster_id
+            );
+            let hint = "use another storage for it, and start the archive again";
+            return Err(Error::local(message, hint));
+        }
+        if part.storage_key != 0 && part.storage_key != repository.keys.current().id {
+            repository.start_encrypting(remote, &address).await?;
+        }
+
+        let entries = STANDARD.decode(part.data).unwrap_or_default();
+        return Ok((entries, part.applied_index));
+    }
+    Err(failed.map_or_else(|| local("the cluster has no managers"), Error::Remote))
 }

@@ -6,6 +6,7 @@ use crate::local;
 use backup::Manifest;
 use backup::archive::{ListedBackup, fetch_snapshot, list, manifests_of, newest_of_each_cluster};
 use backup::fetched::{FetchedBackup, Until};
+use backup::keys::check_sealed;
 use backup::log::{LogPart, VerifiedLog, after, fetch_parts, list_log, verify_log};
 use base::feature_level::{self, MAX, MIN};
 use client::remote::Error;
@@ -42,8 +43,8 @@ pub enum Verified {
     },
 }
 
-/// Downloads and verifies a backup, and opens its keys. `recovery_key` is called only if the backup
-/// has secrets; without a key their values are given up.
+/// Downloads and verifies a backup, and opens its keys. If `recovery_keys` is none, the values of
+/// secrets are given up.
 pub async fn fetch(
     repository: &Repository,
     Selection {
@@ -51,7 +52,7 @@ pub async fn fetch(
         until,
         topics: choice,
     }: Selection,
-    recovery_key: impl FnOnce() -> Result<Option<RecoveryKey>, Error>,
+    recovery_keys: Option<&[RecoveryKey]>,
 ) -> Result<FetchedBackup, Error> {
     let storage = &repository.storage;
     let is_named = name.is_some();
@@ -64,7 +65,7 @@ pub async fn fetch(
     if !is_named {
         check_left_out(storage, &manifest, &choice).await?;
     }
-    let data_key = data_key(&manifest, recovery_key)?;
+    let data_key = data_key(&manifest, recovery_keys)?;
     // A later cut could have transactions in topics that the restored state does not know.
     let parts = list_log(storage).await.map_err(local)?;
     let last = after(&parts, manifest.cluster, manifest.index).pop();
@@ -122,6 +123,7 @@ pub async fn verify(repository: &Repository, name: Option<String>) -> Result<Ver
 
     Ok(Verified::Readable {
         damaged: [
+            verify_sealed_key(storage, &manifest).await?,
             topics::verify(storage, &manifest).await?,
             super::volumes::verify(storage, &manifest).await,
         ]
@@ -130,6 +132,18 @@ pub async fn verify(repository: &Repository, name: Option<String>) -> Result<Ver
         manifest: Box::new(manifest),
         bytes: object.bytes,
     })
+}
+
+/// Returns an error if the backup could be read only as long as its cluster exists.
+async fn verify_sealed_key(storage: &Storage, manifest: &Manifest) -> Result<Vec<String>, Error> {
+    let Some(recovery_key) = manifest.recovery_key.filter(|_| manifest.is_encrypted()) else {
+        return Ok(Vec::new());
+    };
+    match check_sealed(storage, manifest.storage_key, recovery_key).await {
+        Ok(()) => Ok(Vec::new()),
+        Err(error @ backup::Error::Corrupt { .. }) => Ok(vec![error.to_string()]),
+        Err(error) => Err(local(error)),
+    }
 }
 
 /// The backup called `name`, or the newest one before `until`, which may be unusable.
@@ -257,7 +271,7 @@ async fn fetch_log(
 /// Opens the data key in a backup.
 fn data_key(
     manifest: &Manifest,
-    recovery_key: impl FnOnce() -> Result<Option<RecoveryKey>, Error>,
+    recovery_keys: Option<&[RecoveryKey]>,
 ) -> Result<Option<DataKey>, Error> {
     let Some(public) = manifest
         .recovery_key
@@ -265,18 +279,23 @@ fn data_key(
     else {
         return Ok(None);
     };
-    let Some(key) = recovery_key()? else {
+    let Some(keys) = recovery_keys else {
         return Ok(None);
     };
-    manifest.data_key(&key.pair()).map(Some).ok_or_else(|| {
-        let message = format!(
-            "this recovery key cannot decrypt the backup: the backup's public key is {public}, \
-             but this key's is {}",
-            key.pair().public()
-        );
-        Error::usage(
-            message,
-            "use the key that was valid when the backup was made",
-        )
-    })
+    if let Some(data_key) = keys.iter().find_map(|key| manifest.data_key(&key.pair())) {
+        return Ok(Some(data_key));
+    }
+
+    if keys.is_empty() {
+        return Err(Error::usage(
+            "the backup contains secrets, which only the recovery key can decrypt",
+            "use --recovery-key-file FILE or set SEAWORTHY_RECOVERY_KEY; without the key, \
+             --without-secrets discards their values",
+        ));
+    }
+    Err(Error::usage(
+        format!("the secrets in this backup need the recovery key with the public key {public}"),
+        "add the key that was valid when the backup was made to the file, or discard their values \
+         with --without-secrets",
+    ))
 }

@@ -29,6 +29,8 @@ pub(super) async fn store(
         .await
         .map_err(local)?;
     earlier.retain(|old| !is_full && !old.images.configs.is_empty());
+    // An encrypted backup never builds on plaintext.
+    earlier.retain(|old| old.is_encrypted() == manifest.is_encrypted());
     let base = earlier.into_iter().max_by_key(Manifest::position);
     let mut known = base.map(|base| base.images).unwrap_or_default();
     let objects = storage.list().await.map_err(local)?.into_iter();

@@ -9,6 +9,8 @@ mod command_lock;
 mod cut;
 pub mod fetch;
 pub mod images;
+mod keys;
+pub mod prune;
 pub mod restore_topic;
 mod topic_archive;
 pub mod topics;
@@ -22,20 +24,22 @@ use api_types::operations::{
 };
 use api_types::params::{FROM_OFFSET, SNAPSHOT_INDEX, SNAPSHOT_TERM};
 use backup::Manifest;
-use backup::archive::{order_last, remove_old, remove_superseded, store};
+use backup::archive::{order_last, store};
 use backup::keys::Keyring;
 use backup::private_dir::PrivateDir;
-use backup::removal::find_missing;
+use backup::removal::{find_missing, withdraw};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use client::remote::{Error, Remote, decode, is_of_leader};
-use cluster_types::backup_schedule::BackupReport;
+use cluster_types::backup_schedule::{BackupReport, NotPruned};
+use cluster_types::retention::Retention;
 use rand_core::Rng;
 use rt::storage::{Object, Storage};
 use rt::{Env, IoThread};
 use secrets::recovery::RecoveryKey;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use topics::TopicChoice;
@@ -51,6 +55,7 @@ const OLD_CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A storage of backups, and the place for local copies of them.
 pub struct Repository {
+    /// Encrypts and decrypts with `keys`.
     pub storage: Storage,
     pub keys: Keyring,
     /// The directory in which temporary directories are created.
@@ -64,8 +69,8 @@ pub struct Options {
     /// The manager that takes the snapshot.
     pub node: Option<String>,
     pub tag: Option<String>,
-    /// Removes all but so many backups of the cluster afterwards.
-    pub keep: Option<u32>,
+    /// Prunes the backups of the cluster afterwards.
+    pub retention: Option<Retention>,
     pub without_secrets: bool,
     pub topics: TopicChoice,
     /// A topic that cannot be read makes the backup incomplete, instead of preventing it.
@@ -82,11 +87,24 @@ pub struct Created {
     pub object: Object,
     /// Names of the older backups that were removed.
     pub removed: Vec<String>,
+    pub not_pruned: Option<NotPruned>,
     /// Names of all volumes of the cluster.
     pub volumes: Vec<String>,
 }
 
 impl Repository {
+    /// It has no keys yet. [`create`] gets them by itself; a reader calls [`Repository::unlock`] or
+    /// [`Repository::unlock_from_cluster`].
+    pub fn new(storage: Storage, temp_parent: String, env: Env) -> Self {
+        let keys = Keyring::default();
+        Repository {
+            storage: backup::encryption::wrap(storage, &keys, &env.rngs),
+            keys,
+            temp_parent,
+            env,
+        }
+    }
+
     pub(crate) fn temp_dir(&self) -> Result<PrivateDir, Error> {
         temp_dir(&self.temp_parent)
     }
@@ -118,7 +136,7 @@ pub async fn create(
         wanted.is_full = true;
     }
     Err(Error::local(
-        "no backup was created: newer backups have removed its objects with their --keep",
+        "no backup was created: pruning has removed its objects while it was written",
         "keep more backups, or create them less often",
     ))
 }
@@ -139,11 +157,15 @@ async fn try_create(
         let hint = "create one with `seaworthy backup key` and keep it outside the cluster, or use --without-secrets";
         return Err(Error::local(message, hint));
     }
+    if taken.storage_key != 0 {
+        repository.start_encrypting(remote, &address).await?;
+    }
     let dir = repository.temp_dir()?;
     let path = dir.path().join("snapshot");
     let io_thread = repository.io_thread();
     download(remote, &address, &taken, &path, &io_thread).await?;
     let mut manifest = manifest(&taken, wanted.tag.clone())?;
+    manifest.storage_key = repository.keys.current().id;
     order_last(storage, &mut manifest).await.map_err(local)?;
     topics::store(remote, storage, &mut manifest, &taken, wanted).await?;
     // Before the volumes, which can take so long that workers collect a replaced image.
@@ -160,6 +182,7 @@ async fn try_create(
     let source = remote.starting_with(Some(&address));
     let holder = repository.env.rngs.stream("backup").next_u64() ^ manifest.time_ms;
     let volumes = volumes::store(&source, storage, &mut manifest, &wanted.volumes, holder).await?;
+    manifest.left_out = left_out(&manifest, &taken, &volumes);
     let missing = find_missing(storage, &manifest).await;
     if missing.map_err(local)?.is_some() {
         return Ok(None);
@@ -168,23 +191,36 @@ async fn try_create(
     let object = object.map_err(local)?;
     let missing = find_missing(storage, &manifest).await;
     if missing.map_err(local)?.is_some() {
-        storage.delete(&object.name).await.map_err(local)?;
+        withdraw(storage, &object.name).await.map_err(local)?;
         return Ok(None);
     }
-    let removed = match wanted.keep {
-        Some(keep) if manifest.is_complete() => {
-            remove_old(storage, manifest.position(), keep as usize).await
-        }
-        Some(keep) => remove_superseded(storage, &manifest, keep as usize).await,
+    let pruned = match wanted.retention {
+        Some(retention) => prune::after_backup(repository, &manifest, retention).await,
         None => Ok(Vec::new()),
     };
-    let removed = removed.map_err(local)?;
     Ok(Some(Created {
         manifest,
         object,
-        removed,
+        not_pruned: pruned.as_ref().err().cloned(),
+        removed: pruned.unwrap_or_default(),
         volumes,
     }))
+}
+
+/// The volumes and the images in use that were not chosen for a backup.
+fn left_out(manifest: &Manifest, taken: &BackupSnapshot, volumes: &[String]) -> BTreeSet<String> {
+    let mut items = BTreeSet::new();
+    for name in volumes {
+        if manifest.volumes.iter().all(|stored| stored.name != *name) {
+            items.insert(format!("volume {name}"));
+        }
+    }
+    for (image, &is_required) in &taken.images {
+        if is_required && !manifest.images.configs.contains_key(image) {
+            items.insert(format!("image {image}"));
+        }
+    }
+    items
 }
 
 /// What the cluster records about the result of [`create`].
@@ -199,6 +235,7 @@ pub fn report(result: &Result<Created, Error>) -> BackupReport {
     let errors = Vec::from_iter(failures.map(|(what, why)| format!("{what}: {why}")));
     BackupReport {
         name: created.object.name.clone(),
+        not_pruned: created.not_pruned.clone(),
         volumes: stored.map(|volume| volume.name.clone()).collect(),
         error: (!errors.is_empty()).then(|| errors.join("; ")),
     }
@@ -308,6 +345,8 @@ fn manifest(taken: &BackupSnapshot, tag: Option<String>) -> Result<Manifest, Err
         snapshot_bytes: taken.bytes,
         snapshot_checksum: taken.checksum.clone(),
         images: Default::default(),
+        storage_key: 0,
+        left_out: BTreeSet::new(),
         recovery_key: key
             .map(serde_json::from_value)
             .transpose()
@@ -334,7 +373,7 @@ pub async fn create_key(replace: bool, remote: &Remote, env: &Env) -> Result<Rec
     if let Some(existing) = settings.recovery_key.filter(|_| !replace) {
         let message = format!("there is already a recovery key, with the public key {existing}");
         let error = base::error::Error::new(base::error::Code::Conflict, message);
-        let hint = "if it is lost, use --replace; backups that were made with it still need it";
+        let hint = "if it is lost, use --replace; the secrets in older backups still need it";
         return Err(error.hint(hint).into());
     }
     let key = RecoveryKey::generate(&mut env.rngs.stream("recovery key"));

@@ -115,7 +115,7 @@ pub(crate) async fn store(
     let mut stored = match copy_all(&sources, (storage, &name)).await {
         Ok(stored) => stored,
         Err(error) => {
-            // If that fails too, `--keep` removes them later.
+            // If that fails too, pruning removes them later.
             drop(remove_unfinished(storage, manifest.position()).await);
             return Err(error);
         }
@@ -145,12 +145,14 @@ fn has_failed(errors: &BTreeMap<String, String>, topic: &str) -> bool {
     errors.contains_key(topic) || errors.contains_key(OFFSETS)
 }
 
-/// The newest backup of the cluster of `new` that has partitions.
+/// The newest backup of the cluster of `new` that has partitions. An encrypted backup never builds
+/// on plaintext.
 async fn last_with_topics(
     storage: &Storage,
     new: &Manifest,
 ) -> Result<Option<StoredTopics>, backup::Error> {
     let mut all = manifests_of(storage, new.cluster).await?;
+    all.retain(|old| old.is_encrypted() == new.is_encrypted());
     all.retain(|old| {
         old.topics
             .as_ref()

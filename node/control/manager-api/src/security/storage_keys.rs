@@ -1,0 +1,101 @@
+//! The storage keys, which encrypt backups. They are random, and independent of the data key, so a
+//! command that gets them learns nothing about secrets.
+//!
+//! An internal secret has all of them, oldest first, because old backups stay readable. Each is its
+//! id (little-endian), followed by the key.
+
+use crate::Handle;
+use base::error::{Code, Error};
+use base::feature_level::V0_3;
+use cluster_types::backup::{STORAGE_KEYS_SECRET, StorageKeyInfo};
+use secrets::seal::KEY_BYTES;
+use secrets::{Plaintext, PublicKey};
+use state::cluster::BackupChange;
+use state::command::Outcome;
+use state::{ClusterState, ControlCommand};
+
+const ID_BYTES: usize = 8;
+
+/// The id and the bytes of each key in the value of such a secret.
+pub fn parse(value: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
+    let records = value.chunks_exact(ID_BYTES + KEY_BYTES);
+    let records = records.filter_map(<[u8]>::split_first_chunk::<ID_BYTES>);
+    records.map(|(id, key)| (u64::from_le_bytes(*id), key))
+}
+
+impl Handle {
+    /// Sets the recovery key. A new one starts a new storage key in the same entry, so that the old
+    /// one opens no later backup. `cluster` must come from a linearizable read.
+    pub async fn set_recovery_key(
+        &self,
+        cluster: &ClusterState,
+        public_key: PublicKey,
+    ) -> Result<Outcome, Error> {
+        let storage_key = cluster.backup.storage_key;
+        let is_repeated = storage_key.is_some_and(|key| key.recovery_key == public_key);
+        let command = if is_repeated || !self.can_encrypt_backups() {
+            ControlCommand::RecoveryKeySet { public_key }
+        } else {
+            self.new_storage_key(cluster, public_key).await?
+        };
+
+        Ok(self.command(&command, None).await?.1)
+    }
+
+    /// Starts a new storage key if one is due: after an upgrade, a restore without secrets, or a
+    /// rotation of the data key.
+    pub async fn renew_storage_key(&self) -> Result<(), Error> {
+        let cluster = self.cluster();
+        let Some(recovery_key) = cluster.backup.recovery_key.map(|key| key.public_key) else {
+            return Ok(());
+        };
+        let is_current = cluster.backup.storage_key.is_some_and(|key| {
+            key.recovery_key == recovery_key && key.data_key == cluster.access.keyring.id
+        });
+        if is_current || !self.can_encrypt_backups() {
+            return Ok(());
+        }
+
+        let renewing = async {
+            let command = self.new_storage_key(&cluster, recovery_key).await?;
+            self.command(&command, None).await
+        };
+        match renewing.await {
+            // Backups must work with a full log. After a conflict, another manager has done it.
+            Err(error) if matches!(error.code, Code::ReadOnly | Code::Conflict) => Ok(()),
+            renewed => renewed.map(drop),
+        }
+    }
+
+    fn can_encrypt_backups(&self) -> bool {
+        self.borrow_status().feature_level >= V0_3
+    }
+
+    /// The command that adds a storage key to those in `cluster`.
+    async fn new_storage_key(
+        &self,
+        cluster: &ClusterState,
+        recovery_key: PublicKey,
+    ) -> Result<ControlCommand, Error> {
+        // Ids are random, because clusters may share a storage. JavaScript can represent 53 bits.
+        let vault = self.vault()?;
+        let id = (vault.random_u64() >> 11) | 1;
+
+        let earlier = self.open_secret(cluster, STORAGE_KEYS_SECRET).await?;
+        let earlier = earlier.map(|(_, value)| value).unwrap_or_default();
+        let secret = vault.generate_key();
+        let value = Plaintext::new([&earlier[..], &id.to_le_bytes(), secret.bytes()].concat());
+        let keys = self.seal_secret(STORAGE_KEYS_SECRET, 1, &value).await?;
+
+        Ok(ControlCommand::from(BackupChange::AddStorageKey {
+            key: StorageKeyInfo {
+                id,
+                recovery_key,
+                data_key: keys.key,
+            },
+            keys,
+            previous_id: cluster.backup.storage_key_id(),
+            previous_recovery_key: cluster.backup.recovery_key.map(|key| key.public_key),
+        }))
+    }
+}
