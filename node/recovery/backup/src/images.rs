@@ -1,7 +1,8 @@
-//! The uploaded images of a backup. A layer is a tar archive, and stored like a volume. Later
+//! The uploaded images of a backup. A layer is a tar archive. Later
 //! backups refer to its objects instead of copying it again.
 
-use super::volumes::{StoredVolume, VolumeObjects};
+use super::tar_objects::TarObjects;
+use super::volumes::StoredVolume;
 use rt::storage::Storage;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -42,7 +43,7 @@ impl StoredLayer {
         self.archive.object_names(&self.backup)
     }
 
-    pub fn objects<'a>(&'a self, storage: &'a Storage) -> VolumeObjects<'a> {
-        VolumeObjects::new(storage, &self.backup, &self.archive.name)
+    pub fn objects<'a>(&'a self, storage: &'a Storage) -> TarObjects<'a> {
+        TarObjects::new(storage, &self.backup, &self.archive.name)
     }
 }

@@ -8,7 +8,7 @@
 //! Reading order: [`manifest`], the format; [`file`](mod@file), a backup on the local disk;
 //! [`archive`], storing, listing, fetching and removing them in an [`rt::storage`];
 //! [`log`](mod@log), the entries after a backup; [`topics`], the records of partitions;
-//! [`records`], those after a backup; [`volumes`], the archives of volumes; [`images`];
+//! [`records`], those after a backup; [`volumes`]; [`images`] and their [`tar_objects`];
 //! [`encryption`] of all these objects, and its [`keys`]; [`retention`], which backups stay;
 //! [`prune`], removing the others; [`removal`], of objects that backups share; [`usage`], sizes;
 //! [`seed`], its keys for a standby site; [`fetched`], what a restore starts from;
@@ -32,6 +32,7 @@ pub mod removal;
 pub mod restored;
 pub mod retention;
 pub mod seed;
+pub mod tar_objects;
 #[cfg(test)]
 mod tests;
 pub mod topics;
@@ -69,6 +70,19 @@ impl From<rt::storage::Error> for Error {
         match error {
             rt::storage::Error::Corrupt { name, why } => Error::Corrupt { name, why },
             other => Error::Storage(other),
+        }
+    }
+}
+
+impl From<repository::Error> for Error {
+    fn from(error: repository::Error) -> Self {
+        match error {
+            repository::Error::Storage(error) => Error::Storage(error),
+            repository::Error::Corrupt { repository, why } => Error::Corrupt {
+                name: repository,
+                why,
+            },
+            other => Error::Storage(rt::storage::Error::Failed(other.to_string())),
         }
     }
 }

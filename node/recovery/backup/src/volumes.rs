@@ -1,21 +1,43 @@
-//! The volumes of a backup. Each one is a tar archive, cut into objects of equal length. The
-//! manifest has its length and its checksum, and is stored last.
+//! The volumes of a backup. Each is a snapshot in the volume's own [`repository`]:
+//!
+//! ```text
+//! volumes/CLUSTER-KEY/NAME
+//! ```
+//!
+//! A snapshot belongs to one backup, and lives as long as that does. Before it is written, the
+//! backup stores a small object, its *claim*. That takes part in [`super::removal`] like all
+//! objects of a backup, and so protects the snapshot until the manifest exists.
 
 use super::Error;
-use super::manifest::SUFFIX as BACKUP_SUFFIX;
-use bytes::Bytes;
-use futures::{StreamExt, stream};
-use rt::storage::Storage;
+use super::keys::{Keyring, missing_key};
+use super::manifest::{Manifest, SUFFIX as BACKUP_SUFFIX};
+use super::tar_objects::OBJECT_BYTES;
+use base::types::ClusterId;
+use cluster_types::retention::DAY_MS;
+use rand_core::Rng;
+use repository::{Id, Repository};
+use rt::Rngs;
+use rt::storage::{Error as StorageError, Storage};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// Suffix of the names of objects.
 pub const SUFFIX: &str = ".volume";
-const OBJECT_BYTES: usize = 16 << 20;
+/// The subdirectory of all repositories.
+const DIR: &str = "volumes";
+const CLAIM: &str = "claim";
+/// Packs without a snapshot may belong to a backup that is still running, and stay this long.
+const UNFINISHED_MS_MAX: u64 = 2 * DAY_MS;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredVolume {
     pub name: String,
+    /// The length of its tar archive, or of the used part of its image.
     pub bytes: u64,
+    /// None if the volume has failed, or is in [`super::tar_objects`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<VolumeSnapshot>,
+    /// Of an archive in [`super::tar_objects`].
     pub crc32c: u32,
     /// Files that tasks have changed during the copy. Only 0.1 stored such copies.
     pub changed_files: u64,
@@ -31,6 +53,19 @@ pub struct StoredVolume {
     pub error: Option<String>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeSnapshot {
+    pub id: Id,
+    /// What was uploaded for it.
+    pub added_bytes: u64,
+    /// The size of a replicated volume, whose blocks it has. None: it has a tar archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_bytes: Option<u64>,
+    /// The number of blobs of the previous snapshot that the storage had lost.
+    #[serde(default)]
+    pub lost_blobs: u64,
+}
+
 impl StoredVolume {
     pub fn new(name: &str) -> Self {
         StoredVolume {
@@ -41,120 +76,123 @@ impl StoredVolume {
 
     /// The bytes that its backup has added to the storage for it.
     pub fn added_bytes(&self) -> u64 {
-        self.bytes
+        self.snapshot
+            .map_or(self.bytes, |snapshot| snapshot.added_bytes)
     }
 
+    /// The objects outside the repository that it needs.
     pub(crate) fn object_names(&self, backup: &str) -> Vec<String> {
+        if self.snapshot.is_some() {
+            return vec![self.object_name(backup, CLAIM)];
+        }
         let numbers = 0..self.bytes.div_ceil(OBJECT_BYTES as u64);
-        numbers
-            .map(|number| self.object_name(backup, number))
-            .collect()
+        let names = numbers.map(|number| self.object_name(backup, &format!("{number:06}")));
+        names.collect()
     }
 
-    fn object_name(&self, backup: &str, number: u64) -> String {
+    pub(crate) fn object_name(&self, backup: &str, part: &str) -> String {
         let stem = backup.trim_end_matches(BACKUP_SUFFIX);
-        format!("{stem}.{}_{number:06}{SUFFIX}", self.name)
+        format!("{stem}.{}_{part}{SUFFIX}", self.name)
     }
 }
 
-/// Writes or reads the archive of one volume, from its start.
-pub struct VolumeObjects<'a> {
-    storage: &'a Storage,
-    backup: &'a str,
-    /// The objects so far.
-    done: StoredVolume,
-    /// Bytes that are not stored yet.
-    buffer: Vec<u8>,
+/// The repositories in a storage.
+#[derive(Clone, Copy)]
+pub struct Repositories<'a> {
+    pub storage: &'a Storage,
+    pub keys: &'a Keyring,
+    pub rngs: &'a Rngs,
 }
 
-impl<'a> VolumeObjects<'a> {
-    pub fn new(storage: &'a Storage, backup: &'a str, volume: &str) -> Self {
-        VolumeObjects {
-            storage,
-            backup,
-            done: StoredVolume::new(volume),
-            buffer: Vec::new(),
+/// The directory of the repository that has the volume `name` of `backup`, within the storage.
+pub fn repository_dir(backup: &Manifest, name: &str) -> String {
+    dir_of(backup.cluster, backup.storage_key, name)
+}
+
+fn dir_of(cluster: ClusterId, key: u64, name: &str) -> String {
+    format!("{DIR}/{cluster}-{key:016x}/{name}")
+}
+
+impl Repositories<'_> {
+    /// The repository that has the volume `name` of `backup`. Fails if its key is unknown.
+    pub fn open(&self, backup: &Manifest, name: &str) -> Result<Repository, Error> {
+        self.open_dir(&repository_dir(backup, name), backup.storage_key)
+    }
+
+    /// Must precede the snapshot of the volume `name` for `backup`.
+    pub async fn claim(&self, backup: &str, name: &str) -> Result<(), Error> {
+        let object = StoredVolume::new(name).object_name(backup, CLAIM);
+        Ok(self.storage.put_bytes(&object, CLAIM.into()).await?)
+    }
+
+    /// Deletes the snapshots whose backups are gone, and the data that only they needed. `kept` are
+    /// the cluster's readable backups. One repository that fails does not stop the others.
+    pub async fn prune(
+        &self,
+        cluster: ClusterId,
+        kept: &[Manifest],
+        now_ms: u64,
+    ) -> Result<(), Error> {
+        let prefix = format!("{DIR}/{cluster}-");
+        let objects = self.storage.list_under(DIR).await?;
+        let found = objects.iter().filter_map(|object| {
+            let mut parts = object.name.strip_prefix(&prefix)?.split('/');
+            let key = u64::from_str_radix(parts.next()?, 16).ok()?;
+            let name = parts.next()?;
+            // A repository that has only the two files for restic is empty.
+            (!["config", "keys"].contains(&parts.next()?)).then_some((key, name))
+        });
+
+        let mut result = Ok(());
+        for (key, name) in BTreeSet::from_iter(found) {
+            let pruning = async {
+                let repository = self.open_dir(&dir_of(cluster, key, name), key)?;
+                self.prune_one(&repository, name, kept, now_ms).await
+            };
+            result = result.and(pruning.await);
         }
+        result
     }
 
-    pub async fn write(&mut self, part: &[u8]) -> Result<(), Error> {
-        self.buffer.extend_from_slice(part);
-        while self.buffer.len() > OBJECT_BYTES {
-            self.store(OBJECT_BYTES).await?;
-        }
-        Ok(())
-    }
+    async fn prune_one(
+        &self,
+        repository: &Repository,
+        name: &str,
+        kept: &[Manifest],
+        now_ms: u64,
+    ) -> Result<(), Error> {
+        // In this order, because a claim is written before its snapshot.
+        let snapshots = repository.snapshots().await?;
+        let objects = self.storage.list().await?.into_iter();
+        let objects = BTreeSet::from_iter(objects.map(|object| object.name));
 
-    pub async fn finish(&mut self) -> Result<StoredVolume, Error> {
-        self.store(self.buffer.len()).await?;
-        Ok(self.done.clone())
-    }
+        let volumes = kept.iter().flat_map(|backup| &backup.volumes);
+        let named = BTreeSet::from_iter(volumes.filter_map(|volume| Some(volume.snapshot?.id)));
+        let claim = |backup: &str| StoredVolume::new(name).object_name(backup, CLAIM);
+        let is_alive =
+            |backup: &String| objects.contains(backup) || objects.contains(&claim(backup));
 
-    /// Deletes the objects of a complete archive.
-    pub async fn delete(self, done: StoredVolume) -> Result<(), Error> {
-        VolumeObjects { done, ..self }.discard().await
-    }
-
-    /// Deletes the objects of an archive that has failed, including one that was being stored.
-    pub async fn discard(self) -> Result<(), Error> {
-        for number in 0..=self.done.bytes / OBJECT_BYTES as u64 {
-            match self.storage.delete(&self.name(number)).await {
-                Err(rt::storage::Error::NotFound(_)) => {}
-                deleted => deleted?,
+        let mut written_until_ms = now_ms.saturating_sub(UNFINISHED_MS_MAX);
+        for snapshot in snapshots {
+            if !named.contains(&snapshot.id) && !snapshot.backup.as_ref().is_some_and(is_alive) {
+                repository.forget(snapshot.id).await?;
+                written_until_ms = written_until_ms.max(snapshot.written_ms);
             }
         }
-        Ok(())
-    }
 
-    /// The next object of `whole`. None after the last one, and only if all were intact.
-    pub async fn read(&mut self, whole: &StoredVolume) -> Result<Option<Bytes>, Error> {
-        let length = (whole.bytes - self.done.bytes).min(OBJECT_BYTES as u64);
-        if length == 0 {
-            return Ok(None);
+        match repository::prune(repository, written_until_ms).await {
+            // Another pruner is at work, and the next run completes what both have left.
+            Err(repository::Error::Overtaken) => Ok(()),
+            pruned => Ok(pruned?),
         }
-        let name = self.next_name();
-        let object = self.storage.read(&name, 0..length).await?;
-        self.count(&object);
-        let is_last = self.done.bytes == whole.bytes;
-        if object.len() as u64 != length || is_last && self.done.crc32c != whole.crc32c {
-            return Err(self.damaged("length or checksum mismatch"));
-        }
-        Ok(Some(object))
     }
 
-    /// Stores the next object, and reads it back.
-    async fn store(&mut self, length: usize) -> Result<(), Error> {
-        let (name, rest) = (self.next_name(), self.buffer.split_off(length));
-        let object = Bytes::from(std::mem::replace(&mut self.buffer, rest));
-        self.storage
-            .put(&name, stream::iter([Ok(object.clone())]).boxed())
-            .await?;
-        if self.storage.read(&name, 0..length as u64).await? != object {
-            return Err(
-                self.damaged("the data read back from the storage differs from the data written")
-            );
-        }
-        self.count(&object);
-        Ok(())
-    }
+    fn open_dir(&self, dir: &str, key: u64) -> Result<Repository, Error> {
+        let unknown = || StorageError::Failed(missing_key(dir, key));
+        let key = self.keys.get(key).ok_or_else(unknown)?;
 
-    fn count(&mut self, object: &[u8]) {
-        self.done.bytes += object.len() as u64;
-        self.done.crc32c = crc32c::crc32c_append(self.done.crc32c, object);
-    }
-
-    fn next_name(&self) -> String {
-        self.name(self.done.bytes / OBJECT_BYTES as u64)
-    }
-
-    fn name(&self, number: u64) -> String {
-        self.done.object_name(self.backup, number)
-    }
-
-    fn damaged(&self, why: &str) -> Error {
-        Error::Corrupt {
-            name: self.backup.to_owned(),
-            why: format!("volume {}: {why}", self.done.name),
-        }
+        let mut salt = [0; 32];
+        self.rngs.unique_stream("repository").fill_bytes(&mut salt);
+        Ok(Repository::new(self.storage, dir, &key.secret, salt))
     }
 }

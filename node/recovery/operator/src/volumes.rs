@@ -2,7 +2,7 @@
 
 use crate::{fill_part, local};
 use api_types::operations::{
-    CancelTransfer, ReadExport, ShowVolume, StartExport, StartImport, WriteImport,
+    CancelTransfer, ReadExport, ReadSegments, ShowVolume, StartExport, StartImport, WriteImport,
 };
 use api_types::params::{ARCHIVE, DUMP, FROM_OFFSET, LAST_PART, MAX_PAUSE_MS, VOLUME, WITH_EXPORT};
 use api_types::volumes::{ImportRequest, VolumeInfo};
@@ -10,11 +10,16 @@ use api_types::{Call, Operation};
 use base::error::{self, Code};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use client::remote::{Error, Remote};
+use prost::Message;
+use repository::Source;
 use std::time::Duration;
+use worker_protocol::segments::{Action, Contents, Listing, Pass, Read, Request};
 
 /// Timeout of a request, at least: long enough for an election, and for the sync of a copy.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The position in an archive.
@@ -49,10 +54,12 @@ pub enum ExportMethod {
     Dump,
 }
 
-/// A crash-consistent archive of a volume. The worker takes the snapshot at the first read.
+/// A volume at one instant, which is read as a tar archive, or in segments as a [`Source`].
 pub struct Export {
     at: Cursor,
     has_ended: bool,
+    /// The round of the live pass of a backup.
+    pub(crate) round: u32,
     /// How long the writers were frozen.
     pub pause_ms: u64,
 }
@@ -78,6 +85,7 @@ impl Export {
         Ok(Export {
             at: Cursor::new(remote, name, started.id),
             has_ended: false,
+            round: 0,
             pause_ms: 0,
         })
     }
@@ -101,6 +109,45 @@ impl Export {
         }
         Ok(Some(bytes))
     }
+
+    /// Lets the worker free what it keeps for a backup. Otherwise it does so after ten minutes.
+    pub(crate) async fn release(self) {
+        let releasing = self.request(Pass::Final, Action::Release(()));
+        drop(
+            self.at
+                .remote
+                .clock
+                .timeout(RELEASE_TIMEOUT, releasing)
+                .await,
+        );
+    }
+
+    async fn request(&self, pass: Pass, action: Action) -> Result<Bytes, String> {
+        let request = Request {
+            round: self.round,
+            ..Request::new(pass, action)
+        };
+        let call = self
+            .at
+            .call::<ReadSegments>()
+            .body(&request.encode_to_vec().into());
+        let response = self.at.remote.send_raw(call).await;
+        response.map_err(|error| error.message)
+    }
+}
+
+impl Source for Export {
+    async fn list(&self, pass: Pass, position: u64) -> Result<Listing, String> {
+        decode_message(self.request(pass, Action::List(position)).await?)
+    }
+
+    async fn read(&self, pass: Pass, read: Read) -> Result<Contents, String> {
+        decode_message(self.request(pass, Action::Read(read)).await?)
+    }
+}
+
+fn decode_message<T: Message + Default>(body: Bytes) -> Result<T, String> {
+    T::decode(body).map_err(|error| format!("the worker's response cannot be decoded: {error}"))
 }
 
 pub struct Import {

@@ -31,6 +31,7 @@ mod writer;
 pub use id::Id;
 pub use prune::prune;
 pub use reader::{Reader, SegmentData};
+pub use snapshot::ListedSnapshot;
 pub use writer::{Options, Source, Writer, Written};
 
 use bytes::Bytes;

@@ -50,7 +50,39 @@ impl Snapshot {
     }
 }
 
+/// A snapshot that exists.
+pub struct ListedSnapshot {
+    pub id: Id,
+    /// See [`crate::Options::backup`]. None if the file is corrupt.
+    pub backup: Option<String>,
+    /// By the storage's clock, in milliseconds since the Unix epoch.
+    pub written_ms: u64,
+}
+
 impl Repository {
+    pub async fn snapshots(&self) -> Result<Vec<ListedSnapshot>, Error> {
+        let mut listed = Vec::new();
+        for (id, object) in self.list(FileKind::Snapshot).await? {
+            let backup = match self.read_snapshot(id, object.bytes).await {
+                Ok(Some(mut snapshot)) => snapshot.tags.pop(),
+                Ok(None) => continue,
+                Err(Error::Corrupt { .. }) => None,
+                Err(error) => return Err(error),
+            };
+            listed.push(ListedSnapshot {
+                id,
+                backup,
+                written_ms: object.modified_ms,
+            });
+        }
+        Ok(listed)
+    }
+
+    /// Deletes a snapshot. Its data stays until [`crate::prune`] frees it.
+    pub async fn forget(&self, snapshot: Id) -> Result<(), Error> {
+        self.delete(FileKind::Snapshot, snapshot).await
+    }
+
     /// Fails with [`Error::Corrupt`] if the snapshot is missing or corrupt.
     pub(crate) async fn find_snapshot(&self, id: Id) -> Result<Snapshot, Error> {
         let snapshot = match self.list(FileKind::Snapshot).await?.get(&id) {

@@ -41,7 +41,7 @@ pub struct Options {
     pub parent: Option<Id>,
     /// Milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// The name of the backup, which `restic snapshots` shows.
+    /// The name of the backup that the snapshot belongs to. It becomes a tag.
     pub backup: String,
     /// Reads back the whole repository and compares all data now, instead of when that is due.
     pub verifies_all: bool,

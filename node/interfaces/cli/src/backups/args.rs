@@ -66,6 +66,14 @@ Examples:
 Records keep their offsets and timestamps, and consumer group offsets are restored. Clients wait
 until the restore is complete. If it is interrupted, run it again.";
 
+const RESTIC_HELP: &str = "\
+Example:
+  eval \"$(seaworthy backup restic-env shop-data --recovery-key-file key.txt)\"
+  restic --no-lock restore \"$SNAPSHOT\" --target parts
+
+The output includes the password of the volume's repository. Never let restic change a repository:
+`seaworthy backup prune` frees its space.";
+
 const ADOPT_HELP: &str = "\
 After a restore, the workers of the old cluster keep running their tasks, but the new cluster
 rejects them. This command queries their tasks and shows which ones would keep running. With --yes,
@@ -106,7 +114,7 @@ pub enum Backup {
         /// Tag that identifies the backup
         #[arg(long, value_name = "TAG")]
         tag: Option<String>,
-        /// Copy all records and images, including those that are already in the last backup
+        /// Rely on no earlier backup: copy all records and images, and verify all data of volumes
         #[arg(long)]
         full: bool,
         #[command(flatten)]
@@ -233,6 +241,17 @@ pub enum Backup {
         /// Restore into this volume instead
         #[arg(long, value_name = "NAME", requires = "volumes")]
         into: Option<String>,
+    },
+    /// Print the variables with which restic reads a volume from the storage, without a cluster
+    #[command(after_help = RESTIC_HELP)]
+    ResticEnv {
+        /// Name of the volume
+        volume: String,
+        #[command(flatten)]
+        place: StorageArgs,
+        /// Backup to read [default: the latest that contains the volume]
+        #[arg(long, value_name = "NAME")]
+        backup: Option<String>,
     },
     /// Test a restore in a temporary cluster on this machine, and report the recovery time and data
     /// loss; exit code 7 if the check fails

@@ -4,6 +4,7 @@
 pub mod args;
 pub mod loss;
 mod output;
+mod restic;
 pub mod restore;
 mod retention;
 mod schedule;
@@ -29,8 +30,9 @@ use client::remote::Remote;
 use operator::backups::archive::Archive;
 use operator::backups::fetch::{self, Selection};
 use operator::backups::restore_topic::RestoreTopic;
+use operator::backups::restore_volumes::{Restore, verify};
 use operator::backups::topics::TopicChoice;
-use operator::backups::volumes::{Restore, VolumeChoice, verify};
+use operator::backups::volumes::VolumeChoice;
 use operator::backups::{self, Options, Repository, adopt, newest_entry};
 use serde_json::json;
 use std::sync::Arc;
@@ -102,13 +104,22 @@ pub async fn run(
         } => {
             let restore = Restore {
                 remote: &remote()?,
-                storage: &open(&place, &remote, context).await?.storage,
+                repository: &open(&place, &remote, context).await?,
                 volumes,
                 replace,
                 into,
                 progress: &|line| context.note(line),
             };
             volumes::restored("volume", restore.run(name).await?)
+        }
+        Backup::ResticEnv {
+            volume,
+            place,
+            backup,
+        } => {
+            let location = storage::location(place.storage.as_ref(), context)?;
+            let repository = open(&place, &remote, context).await?;
+            restic::environment(&repository, location, &volume, backup, context).await?
         }
         Backup::RestoreTopic {
             topic,
@@ -238,7 +249,7 @@ pub async fn run(
             };
             let (repository, mut backup) =
                 fetch(selection, &place, without_secrets, &remote, context).await?;
-            let damaged_volumes = verify(&repository.storage, &backup.manifest).await;
+            let damaged_volumes = verify(&repository, &backup.manifest).await;
             let fetch_time = context.env.clock.now().since(began);
             backup.cluster_entry = newest_entry(remote()?, &backup.manifest).await;
             return context

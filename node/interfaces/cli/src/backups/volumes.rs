@@ -20,10 +20,14 @@ pub fn describe(answer: &mut CommandOutput, manifest: &Manifest, all: &[String])
             None | Some(0) => String::new(),
             Some(ms) => format!(", writers paused for {ms} ms"),
         };
-        answer.text += &format!(
-            "in the backup: volume {name} ({}){pause}\n",
-            table::size(stored.bytes)
-        );
+        let [size, added] = [stored.bytes, stored.added_bytes()].map(table::size);
+        answer.text += &format!("in the backup: volume {name} ({size}, {added} added){pause}\n");
+        if let Some(snapshot) = stored.snapshot.filter(|snapshot| snapshot.lost_blobs > 0) {
+            answer.text += &format!(
+                "WARNING: the storage had lost {} chunks of volume {name}; this backup is complete, but earlier ones may not be\n",
+                snapshot.lost_blobs
+            );
+        }
         if stored.changed_files > 0 {
             answer.text += &format!(
                 "WARNING: {} files of volume {name} changed during the copy: a database in it may be corrupt\n",

@@ -125,7 +125,7 @@ pub async fn verify(repository: &Repository, name: Option<String>) -> Result<Ver
         damaged: [
             verify_sealed_key(storage, &manifest).await?,
             topics::verify(storage, &manifest).await?,
-            super::volumes::verify(storage, &manifest).await,
+            super::restore_volumes::verify(repository, &manifest).await,
         ]
         .concat(),
         log,

@@ -8,7 +8,7 @@ use backup::Manifest;
 use backup::archive::manifests_of;
 use backup::fetched::Until;
 use backup::images::{Images, StoredLayer};
-use backup::volumes::VolumeObjects;
+use backup::tar_objects::TarObjects;
 use client::remote::{Error, Remote};
 use rt::storage::Storage;
 use serde_json::Value;
@@ -158,7 +158,7 @@ impl Copier<'_> {
     async fn copy_layer(&self, image: &str, diff_id: &str) -> Result<StoredLayer, Error> {
         // Longer than the name of any volume.
         let name = diff_id.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
-        let mut objects = VolumeObjects::new(self.storage, &self.backup, &name);
+        let mut objects = TarObjects::new(self.storage, &self.backup, &name);
         let (mut hash, mut offset) = (Sha256::new(), 0);
         loop {
             let (part, is_last) = self.read(image, Some(diff_id), offset).await?;

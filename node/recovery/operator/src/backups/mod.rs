@@ -12,8 +12,10 @@ pub mod images;
 mod keys;
 pub mod prune;
 pub mod restore_topic;
+pub mod restore_volumes;
 mod topic_archive;
 pub mod topics;
+mod volume_copy;
 pub mod volumes;
 
 use crate::local;
@@ -28,6 +30,7 @@ use backup::archive::{order_last, store};
 use backup::keys::Keyring;
 use backup::private_dir::PrivateDir;
 use backup::removal::{find_missing, withdraw};
+use backup::volumes::Repositories;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -75,7 +78,8 @@ pub struct Options {
     pub topics: TopicChoice,
     /// A topic that cannot be read makes the backup incomplete, instead of preventing it.
     pub skips_unavailable_topics: bool,
-    /// Copies all records again, also those that the last backup has.
+    /// Relies on no earlier backup: copies all records and images again, and reads back and
+    /// compares all data of volumes.
     pub is_full: bool,
     pub volumes: volumes::VolumeChoice,
     pub without_images: bool,
@@ -102,6 +106,15 @@ impl Repository {
             keys,
             temp_parent,
             env,
+        }
+    }
+
+    /// The repositories of volumes in the storage.
+    pub fn volumes(&self) -> Repositories<'_> {
+        Repositories {
+            storage: &self.storage,
+            keys: &self.keys,
+            rngs: &self.env.rngs,
         }
     }
 
@@ -181,7 +194,7 @@ async fn try_create(
     }
     let source = remote.starting_with(Some(&address));
     let holder = repository.env.rngs.stream("backup").next_u64() ^ manifest.time_ms;
-    let volumes = volumes::store(&source, storage, &mut manifest, &wanted.volumes, holder).await?;
+    let volumes = volumes::store(&source, repository, &mut manifest, wanted, holder).await?;
     manifest.left_out = left_out(&manifest, &taken, &volumes);
     let missing = find_missing(storage, &manifest).await;
     if missing.map_err(local)?.is_some() {

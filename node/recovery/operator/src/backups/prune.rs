@@ -39,6 +39,8 @@ pub async fn prune(
     }
 
     plan.carry_out(storage).await?;
+    let volumes = repository.volumes();
+    Box::pin(volumes.prune(cluster, &plan.kept, now_ms)).await?;
     Ok(plan)
 }
 

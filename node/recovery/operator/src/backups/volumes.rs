@@ -1,25 +1,22 @@
-//! The volumes of a backup: copies them to the storage, verifies them, and brings them back.
+//! Chooses the volumes of a backup, runs their backup commands, and has them copied.
 
 use super::command_lock::CommandLock;
-use super::fetch::find;
-use super::reason;
-use crate::volumes::{Export, ExportMethod, Import};
-use crate::{Progress, local};
+use super::volume_copy::Copier;
+use super::{Options, Repository, reason};
+use crate::local;
+use crate::volumes::ExportMethod;
 use api_types::Call;
 use api_types::exec::ExecRequest;
 use api_types::header::ConsistencyName;
 use api_types::operations::{ListServiceTasks, ListServices, ListVolumes, ShowExec, StartExec};
 use api_types::params::{CONSISTENCY, EXEC, SERVICE, STDERR_OFFSET, STDOUT_OFFSET, TASK};
-use api_types::volumes::{ImportRequest, VolumeInfo};
+use api_types::volumes::VolumeInfo;
 use backup::Manifest;
-use backup::archive::manifests_of;
-use backup::fetched::Until;
-use backup::volumes::{StoredVolume, VolumeObjects};
+use backup::volumes::StoredVolume;
 use base::types::TaskId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::remote::{Error, Remote};
-use rt::storage::Storage;
 use service::spec::Mode;
 use service::{Spec, State};
 use std::collections::BTreeMap;
@@ -56,11 +53,13 @@ struct Commands {
 /// of the backup. Returns the names of all volumes of the cluster. `holder` is a random number.
 pub(super) async fn store(
     remote: &Remote,
-    storage: &Storage,
+    repository: &Repository,
     manifest: &mut Manifest,
-    choice: &VolumeChoice,
+    wanted: &Options,
     holder: u64,
 ) -> Result<Vec<String>, Error> {
+    let choice = &wanted.volumes;
+
     // A backup needs no leader.
     let call = Call::<ListVolumes>::new().with(&CONSISTENCY, ConsistencyName::Local);
     let mut volumes = remote.list(call).await?.0.volumes;
@@ -80,12 +79,16 @@ pub(super) async fn store(
         },
     );
     volumes.retain(|volume| !has_lost_its_slot(volume, &specs));
+    if volumes.is_empty() {
+        return Ok(names);
+    }
+
     // They change the name of the backup.
     manifest.volumes = volumes
         .iter()
         .map(|volume| StoredVolume::new(&volume.name))
         .collect();
-    let backup = manifest.object_name();
+    let copier = Copier::new(remote, repository, manifest, wanted.is_full).await?;
     let has_neighbours = volumes.iter().any(|it| it.stack != volumes[0].stack);
     let delay_max = choice.delay_max.filter(|_| has_neighbours);
     let mut commands = Commands {
@@ -115,15 +118,7 @@ pub(super) async fn store(
                 }
             }
             let mut copy = async |method| {
-                copy_group(
-                    remote,
-                    storage,
-                    &backup,
-                    &mut manifest.volumes,
-                    &prepared,
-                    method,
-                )
-                .await
+                Box::pin(copier.copy_group(&mut manifest.volumes, &prepared, method)).await
             };
             // What looks like a dump may be live data, which then gets a snapshot after all.
             let are_dumps = prepared.iter().all(|at| is_dump(&volumes[*at], &specs));
@@ -157,41 +152,6 @@ fn is_dump(volume: &VolumeInfo, specs: &[Spec]) -> bool {
         .any(|backup| !backup.command.is_empty() && !backup.paths.is_empty())
 }
 
-/// Stores the `volumes` with the indexes `group`, and records each result. Returns whether all
-/// have succeeded.
-async fn copy_group(
-    remote: &Remote,
-    storage: &Storage,
-    backup: &str,
-    volumes: &mut [StoredVolume],
-    group: &[usize],
-    method: ExportMethod,
-) -> bool {
-    let mut exports = Vec::new();
-    for &at in group {
-        let earlier = volumes[at].clone();
-        volumes[at] = StoredVolume::new(&earlier.name);
-        if earlier.bytes > 0 {
-            // It is of another point in time. Leftovers only take space.
-            let objects = VolumeObjects::new(storage, backup, &earlier.name);
-            objects.delete(earlier).await.ok();
-        }
-        let first = exports.first().map(|(_, export)| export);
-        match Export::start(remote, &volumes[at].name, method, first).await {
-            Ok(export) => exports.push((at, export)),
-            Err(error) => volumes[at].error = Some(reason(&error)),
-        }
-    }
-    for (at, export) in exports {
-        let objects = VolumeObjects::new(storage, backup, &volumes[at].name);
-        match upload(export, objects).await {
-            Ok(stored) => volumes[at] = stored,
-            Err(why) => volumes[at].error = Some(why),
-        }
-    }
-    group.iter().all(|at| volumes[*at].error.is_none())
-}
-
 /// The indexes of the volumes that need a common snapshot: those on one worker that a service
 /// connects, directly or through other volumes.
 fn groups(volumes: &[VolumeInfo]) -> Vec<Vec<usize>> {
@@ -213,227 +173,26 @@ fn groups(volumes: &[VolumeInfo]) -> Vec<Vec<usize>> {
     groups
 }
 
-/// An error for each corrupt volume or image layer.
-pub async fn verify(storage: &Storage, manifest: &Manifest) -> Vec<String> {
-    let (backup, mut damaged) = (manifest.object_name(), Vec::new());
-    let mut archives = Vec::from_iter(manifest.volumes.iter().map(|stored| (&backup, stored)));
-    archives.extend(
-        manifest
-            .images
-            .layers
-            .values()
-            .map(|layer| (&layer.backup, &layer.archive)),
-    );
-    for (backup, stored) in archives {
-        let mut objects = VolumeObjects::new(storage, backup, &stored.name);
-        while let Some(read) = objects.read(stored).await.transpose() {
-            if let Err(error) = read {
-                damaged.push(error.to_string());
-                break;
-            }
-        }
-    }
-    damaged
-}
-
-/// Brings the volumes of a backup into a running cluster.
-pub struct Restore<'a> {
-    pub remote: &'a Remote,
-    pub storage: &'a Storage,
-    /// Empty: all.
-    pub volumes: Vec<String>,
-    /// Whether those that still have files get the old ones.
-    pub replace: bool,
-    /// The volume that gets the files, instead of the only one in `volumes`.
-    pub into: Option<String>,
-    pub progress: Progress<'a>,
-}
-
-impl Restore<'_> {
-    /// Returns what has become of each volume, also of lost ones that the backup lacks.
-    ///
-    /// Scheduled backups go on after a machine has died, without its volumes. So a volume that has
-    /// failed comes from the last earlier backup that has it.
-    pub async fn run(
-        &self,
-        backup: Option<String>,
-    ) -> Result<BTreeMap<String, Result<String, String>>, Error> {
-        if self.into.is_some() && self.volumes.len() != 1 {
-            return Err(Error::usage("--into needs exactly one --volume", ""));
-        }
-        // Live files are never overwritten from another backup than the named one.
-        let is_exact = backup.is_some() && self.replace;
-        let manifest = find(self.storage, backup, Until::default())
-            .await?
-            .manifest
-            .map_err(local)?;
-        let names = Vec::from_iter(manifest.volumes.iter().map(|stored| stored.name.clone()));
-        check_known(&self.volumes, &names, "the backup")?;
-        let mut candidates = Vec::new();
-        if !is_exact && !manifest.is_complete() {
-            candidates = manifests_of(self.storage, manifest.cluster)
-                .await
-                .map_err(local)?;
-            candidates.retain(|other| other.position() <= manifest.position());
-            candidates.sort_by_key(Manifest::position);
-        }
-        let present = self
-            .remote
-            .list(Call::<ListVolumes>::new())
-            .await?
-            .0
-            .volumes;
-        let specs = list_specs(self.remote).await?;
-        let mut results = BTreeMap::new();
-        for VolumeInfo {
-            name, worker_path, ..
-        } in present
-            .iter()
-            .filter(|volume| is_lost(volume) && self.volumes.is_empty())
-            .filter(|volume| !has_lost_its_slot(volume, &specs))
-        {
-            let why = match worker_path {
-                Some(path) => format!(
-                    "it refers to {path}, which is not in any backup: restore that path manually; \
-                     if its worker was removed, then run: seaworthy volume rm {name}"
-                ),
-                None => format!(
-                    "lost, and not in the backup; to start without its files: seaworthy volume import {name} --empty"
-                ),
-            };
-            results.insert(name.clone(), Err(why));
-        }
-        for stored in &manifest.volumes {
-            if self.volumes.is_empty() || self.volumes.contains(&stored.name) {
-                let name = self.into.as_ref().unwrap_or(&stored.name);
-                let now = present.iter().find(|volume| volume.name == *name);
-                let mut newest_first = candidates.iter().rev();
-                let (source, stored) = newest_first
-                    .find_map(|other| Some((other, other.consistent_volume(&stored.name)?)))
-                    .unwrap_or((&manifest, stored));
-                let result = self.restore(source, stored, name, now, &specs).await;
-                results.insert(name.clone(), result.map_err(|error| reason(&error)));
-            }
-        }
-        Ok(results)
-    }
-
-    /// Gives the files of `stored` to the volume `name`.
-    async fn restore(
-        &self,
-        manifest: &Manifest,
-        stored: &StoredVolume,
-        name: &str,
-        now: Option<&VolumeInfo>,
-        specs: &[Spec],
-    ) -> Result<String, Error> {
-        let (backup, replace) = (manifest.object_name(), self.replace);
-        let flags = format!("--volume {} --replace", stored.name);
-        let kept = now.filter(|now| now.copy.is_some() && !is_lost(now) && !replace);
-        if let Some(node) = kept.and_then(|now| now.node.as_ref()) {
-            // An export that is never read only checks that the files exist.
-            return match Export::start(self.remote, name, ExportMethod::Dump, None).await {
-                Ok(_) => Ok(format!("kept as it is on {node}; to overwrite it: {flags}")),
-                Err(error) => Err(local(format!(
-                    "{}; if its files are permanently lost, use {flags}",
-                    reason(&error)
-                ))),
-            };
-        }
-        if let Some(why) = &stored.error {
-            let has_it = |other: &StoredVolume| other.name == stored.name && other.error.is_none();
-            let all = manifests_of(self.storage, manifest.cluster)
-                .await
-                .map_err(local)?;
-            let others = all
-                .into_iter()
-                .filter(|other| other.volumes.iter().any(has_it));
-            let newest = others.max_by_key(Manifest::position);
-            let other = newest.map_or("no other one".to_owned(), |other| other.object_name());
-            return Err(local(format!("not in this backup ({why}); {other} has it")));
-        }
-        if now.is_some_and(|now| has_lost_its_slot(now, specs)) {
-            return Err(local(format!(
-                "its worker was removed, and its service has a new volume on each other one: \
-                 choose one in `seaworthy volume ls`, and use {flags} --into NAME"
-            )));
-        }
-        (self.progress)(&format!("restoring volume {name} ..."));
-        let mut import = Import::start(
-            self.remote,
-            name,
-            &ImportRequest {
-                replace,
-                ..ImportRequest::default()
-            },
-        )
-        .await?;
-        let mut objects = VolumeObjects::new(self.storage, &backup, &stored.name);
-        let writing = async {
-            while let Some(object) = objects.read(stored).await.map_err(local)? {
-                import.write(&object).await?;
-            }
-            Ok(())
-        };
-        let written = writing.await;
-        let node = import.finish(written).await?.node.unwrap_or_default();
-        let age_s = self.remote.clock.wall_ms().saturating_sub(manifest.time_ms) / 1_000;
-        let (hours, minutes) = (age_s / 3_600, age_s / 60 % 60);
-        let done = format!("restored on {node} from {backup}, which is {hours}h {minutes}m old");
-        Ok(match stored.changed_files {
-            0 => done,
-            count => format!("{done}; WARNING: {count} files had changed during the backup"),
-        })
-    }
-}
-
 /// Whether it is the volume of a global service on a removed worker. No task will use it again.
-fn has_lost_its_slot(volume: &VolumeInfo, specs: &[Spec]) -> bool {
+pub(super) fn has_lost_its_slot(volume: &VolumeInfo, specs: &[Spec]) -> bool {
     let global = specs.iter().filter(|spec| spec.mode == Mode::Global);
     let mut mounts = global.filter_map(|spec| spec.mount_of(&volume.name, 0));
     volume.node_removed && mounts.any(|mount| mount.per_replica)
 }
 
-async fn list_specs(remote: &Remote) -> Result<Vec<Spec>, Error> {
+pub(super) async fn list_specs(remote: &Remote) -> Result<Vec<Spec>, Error> {
     let call = Call::<ListServices>::new().with(&CONSISTENCY, ConsistencyName::Local);
     let services = remote.list(call).await?.0.services;
     Ok(services.into_iter().map(|service| service.spec).collect())
 }
 
-fn is_lost(volume: &VolumeInfo) -> bool {
-    volume.lost || volume.node_removed
-}
-
-fn check_known(wanted: &[String], known: &[String], owner: &str) -> Result<(), Error> {
+pub(super) fn check_known(wanted: &[String], known: &[String], owner: &str) -> Result<(), Error> {
     match wanted.iter().find(|name| !known.contains(name)) {
         Some(name) => Err(Error::usage(
             format!("{owner} has no volume {name}"),
             "check the value of --volume",
         )),
         None => Ok(()),
-    }
-}
-
-/// Stores an archive completely, or not at all.
-async fn upload(
-    mut export: Export,
-    mut objects: VolumeObjects<'_>,
-) -> Result<StoredVolume, String> {
-    let uploading = async {
-        while let Some(part) = export.next_part().await? {
-            objects.write(&part).await.map_err(local)?;
-        }
-        objects.finish().await.map_err(local)
-    };
-    match uploading.await {
-        Ok(stored) => Ok(StoredVolume {
-            pause_ms: Some(export.pause_ms),
-            ..stored
-        }),
-        Err(error) => Err(match objects.discard().await {
-            Ok(()) => reason(&error),
-            Err(left) => format!("{}; cannot delete its parts: {left}", reason(&error)),
-        }),
     }
 }
 
