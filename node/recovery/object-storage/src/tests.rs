@@ -77,8 +77,16 @@ async fn backups_by_root_belong_to_the_service_account_that_owns_the_directory()
         chown(home.path(), Some(of_directory), None).unwrap();
         let location = home.path().to_str().unwrap();
         check(&open(location, &BTreeMap::new(), Access::Write).unwrap()).await;
-        let backup = home.path().join("a.backup").metadata().unwrap();
-        assert_eq!((backup.uid(), backup.mode() & 0o777), (of_backup, 0o600));
+        let storage = open(location, &BTreeMap::new(), Access::Write).unwrap();
+        storage.put_bytes("keys/a/b", "key".into()).await.unwrap();
+
+        let metadata = |name| home.path().join(name).metadata().unwrap();
+        for file in ["a.backup", "keys/a/b"].map(metadata) {
+            assert_eq!((file.uid(), file.mode() & 0o777), (of_backup, 0o600));
+        }
+        for directory in ["keys", "keys/a"].map(metadata) {
+            assert_eq!(directory.uid(), of_backup);
+        }
     }
 }
 

@@ -18,14 +18,22 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
 const SERVICE_ACCOUNTS: std::ops::Range<u32> = 1..1000;
 
 /// The ends of the names of large objects. Other files are never removed.
-const SUFFIXES: [&str; 4] = [".backup", ".partition", ".records", ".volume"];
+const SUFFIXES: [&str; 5] = [".enc", ".backup", ".partition", ".records", ".volume"];
 
 /// Makes the unfinished backup `name`, which is still empty, readable for its owner only. Removes
 /// abandoned ones of other commands.
 pub(super) fn protect(dir: &Path, name: &str) -> io::Result<()> {
+    // The write may have created the subdirectories.
+    let (subdirectories, name) = name.rsplit_once('/').unwrap_or(("", name));
+    let mut parent = dir.to_owned();
+    for subdirectory in subdirectories.split_terminator('/') {
+        parent.push(subdirectory);
+        give_to_service_account(dir, &parent, &fs::metadata(&parent)?)?;
+    }
+
     let mut others = Vec::new();
     let mut now = None;
-    for entry in fs::read_dir(dir)? {
+    for entry in fs::read_dir(parent)? {
         let entry = entry?;
         let file_name = entry.file_name();
         let Some((backup, number)) = file_name.to_str().and_then(|name| name.rsplit_once('#'))
