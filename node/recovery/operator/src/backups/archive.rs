@@ -84,6 +84,8 @@ struct Archiver<'a> {
 impl Archive<'_> {
     /// Stores the log until the process ends, or once.
     pub async fn run(&self) -> Result<Archived, Error> {
+        Box::pin(self.wait_for_key()).await?;
+
         let lacks_topics = AtomicBool::new(false);
         let archiving = Box::pin(self.archive(&lacks_topics));
         if self.once {
@@ -95,6 +97,22 @@ impl Archive<'_> {
             biased; // The order does not matter: only one of them ends.
             result = archiving => result,
             never = following => match never {},
+        }
+    }
+
+    /// Gets the storage key before anything is written. Any read of the log does that.
+    async fn wait_for_key(&self) -> Result<(), Error> {
+        let (cluster, mut has_failed) = (cluster_id(self.remote).await?, false);
+        loop {
+            match read_log(self.remote, self.repository, cluster, BEYOND_THE_LOG).await {
+                Err(Error::Remote(error)) if error.retryable && !self.once => {
+                    if !std::mem::replace(&mut has_failed, true) {
+                        (self.progress)(&format!("the log cannot be read now; retrying: {error}"));
+                    }
+                }
+                read => return read.map(drop),
+            }
+            self.remote.clock.sleep(READ_INTERVAL).await;
         }
     }
 
@@ -316,15 +334,7 @@ impl Archive<'_> {
 impl<'a> Archiver<'a> {
     /// Continues the log after the newest backup of the cluster. None if it has no backup.
     async fn begin(remote: &'a Remote, repository: &'a Repository) -> Result<Option<Self>, Error> {
-        let (cluster, _) = remote.members().await?;
-        let cluster = cluster["cluster_id"].as_str().unwrap_or_default();
-        let cluster = u64::from_str_radix(cluster, 16).map(ClusterId);
-        let cluster = cluster.map_err(|_| local("the cluster has no id yet"))?;
-
-        // Any read of the log gets the key, before anything else is read or written.
-        let storage = &repository.storage;
-        read_log(remote, repository, cluster, BEYOND_THE_LOG).await?;
-
+        let (cluster, storage) = (cluster_id(remote).await?, &repository.storage);
         let backups = manifests_of(storage, cluster).await.map_err(local)?;
         let Some(newest) = backups.iter().max_by_key(|manifest| manifest.position()) else {
             return Ok(None);
@@ -395,6 +405,13 @@ impl<'a> Archiver<'a> {
     }
 }
 
+async fn cluster_id(remote: &Remote) -> Result<ClusterId, Error> {
+    let (cluster, _) = remote.members().await?;
+    let cluster = cluster["cluster_id"].as_str().unwrap_or_default();
+    let cluster = u64::from_str_radix(cluster, 16).map(ClusterId);
+    cluster.map_err(|_| local("the cluster has no id yet"))
+}
+
 /// Reads entries from the first manager that has them. Also returns its last applied entry. If the
 /// cluster has a new storage key, the repository encrypts with it before any later entry is stored.
 async fn read_log(
@@ -423,7 +440,14 @@ async fn read_log(
             return Err(Error::local(message, hint));
         }
         if part.storage_key != 0 && part.storage_key != repository.keys.current().id {
-            repository.start_encrypting(remote, &address).await?;
+            match repository.start_encrypting(remote, &address).await {
+                // A new manager may not have the data key yet.
+                Err(Error::Remote(error)) => {
+                    failed = failed.or(Some(error));
+                    continue;
+                }
+                started => started?,
+            }
         }
 
         let entries = STANDARD.decode(part.data).unwrap_or_default();
