@@ -274,6 +274,7 @@ fn one_line(text: &str) -> String {
 mod tests {
     use super::*;
     use crate::ControlCommand;
+    use secrets::seal::{DataKey, KeyPair, SealContext};
 
     const HOUR_MS: u64 = 3_600_000;
 
@@ -371,6 +372,60 @@ mod tests {
         assert!(cluster.backup_status.scheduled.failure.is_some());
         assert!(apply(&mut cluster, BackupChange::Remove));
         assert_eq!(*cluster.backup_status, BackupStatus::default());
+    }
+
+    #[test]
+    fn the_first_storage_key_requests_a_run_and_a_concurrent_one_is_refused() {
+        let mut cluster = hourly();
+        let run = start(&mut cluster, 2, 0);
+        end(&mut cluster, run, None, 0);
+
+        let data_key = DataKey::from_plaintext(&[1; 32]).unwrap();
+        let context = SealContext::PreviousKey { id: 0 };
+        let mut rng = rt::Rngs::from_seed([1; 32]).stream("test");
+        let mut add = |id| BackupChange::AddStorageKey {
+            key: StorageKeyInfo {
+                id,
+                recovery_key: KeyPair::from_private(&[2; 32]).public(),
+                data_key: 0,
+            },
+            keys: Version {
+                key: 0,
+                bytes: 0,
+                sealed: data_key.seal(&[], context, &mut rng),
+            },
+            previous_id: 0,
+            previous_recovery_key: None,
+        };
+        assert!(apply(&mut cluster, add(7)));
+        assert!(!apply(&mut cluster, add(9)));
+
+        assert_eq!(cluster.backup.storage_key_id(), 7);
+        assert_eq!(cluster.backup_status.due_in_ms(0), Some(0));
+    }
+
+    #[test]
+    fn a_failed_prune_does_not_hide_the_backup() {
+        let mut cluster = hourly();
+        let report = BackupReport {
+            name: "a.backup".to_owned(),
+            not_pruned: Some(NotPruned::Failed("503".to_owned())),
+            ..BackupReport::default()
+        };
+        let before_upgrade = report.clone().at_level(2);
+        assert!(before_upgrade.not_pruned.is_none() && before_upgrade.error.is_some());
+
+        let (run, now_ms) = (start(&mut cluster, 2, 0), 0);
+        assert!(apply(
+            &mut cluster,
+            BackupChange::End {
+                run,
+                report,
+                now_ms
+            }
+        ));
+        let results = &cluster.backup_status.scheduled;
+        assert!(results.last_good.is_some() && results.not_pruned.is_some());
     }
 
     #[test]

@@ -105,6 +105,10 @@ pub enum Backup {
         place: StorageArgs,
         #[command(flatten)]
         retention: RetentionFlags,
+        /// Keep only this many backups. Timers from version 0.2 pass it, and must not fail unnoticed
+        #[arg(long, hide = true, conflicts_with = "RetentionFlags")]
+        #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+        keep: Option<u32>,
         /// Create an unencrypted backup without secret values, if there is no recovery key
         #[arg(long)]
         without_secrets: bool,

@@ -27,6 +27,7 @@ use backup::records::list_parts;
 use backup::usage::Usage;
 use base::types::Index;
 use client::remote::Remote;
+use cluster_types::retention::Retention;
 use operator::backups::archive::Archive;
 use operator::backups::fetch::{self, Selection};
 use operator::backups::restore_topic::RestoreTopic;
@@ -54,6 +55,7 @@ pub async fn run(
         Backup::Create {
             place,
             retention,
+            keep,
             without_secrets,
             node,
             tag,
@@ -64,7 +66,9 @@ pub async fn run(
             let options = Options {
                 node,
                 tag,
-                retention: retention.if_given()?,
+                retention: retention
+                    .if_given()?
+                    .or(keep.map(|count| Retention::of_count(count, 0))),
                 is_full: full,
                 skips_unavailable_topics: false,
                 without_images: volumes.without_images,
