@@ -67,7 +67,7 @@ impl Retention {
     async fn back_up(&self) -> Result<(), Failure> {
         let shell = Shell::new(&[&self.cluster], self.storage.open());
         let only = format!("--without-topics --without-secrets --volume {VOLUME}");
-        let line = format!("backup create {STORAGE} {only} --keep 1");
+        let line = format!("backup create {STORAGE} {only} --keep-last 1 --keep-daily 0s");
         let printed = run_until(&self.cluster, &shell, &line, sleep(BACKUP_MAX)).await;
         printed.map(drop)
     }

@@ -72,15 +72,23 @@ pub(super) async fn from_older_backup(run: &Run, load: &Load) -> Result<(), Fail
     run.storage.damage(newest);
     let old = run.end_cluster(load).await;
     let first = replace_first(run);
-    run.expect_refusal(&format!("backup verify {STORAGE}"), newest)
-        .await?;
+    run.expect_refusal(
+        &format!("backup verify {STORAGE} --recovery-key-file {KEY_FILE}"),
+        newest,
+    )
+    .await?;
     bugs::before_refusal(run, newest);
     run.expect_refusal(&restore_line(&first, ""), newest)
         .await?;
     run.recorder.sometimes("a corrupt backup was refused");
-    run.succeed(&format!("backup ls {STORAGE}")).await?;
-    run.succeed(&format!("backup verify {older} {STORAGE}"))
-        .await?;
+    run.succeed(&format!(
+        "backup ls {STORAGE} --recovery-key-file {KEY_FILE}"
+    ))
+    .await?;
+    run.succeed(&format!(
+        "backup verify {older} {STORAGE} --recovery-key-file {KEY_FILE}"
+    ))
+    .await?;
     let new = restore(run, &first, &format!(" {older}")).await?;
     new.add_managers(run, load, None).await?;
     new.finish(run, load, &old, promise(before, &new)).await
@@ -166,7 +174,10 @@ pub(super) async fn with_archive(run: &Run, load: &Load) -> Result<(), Failure> 
         }
         _ => None,
     };
-    run.succeed(&format!("backup ls {STORAGE}")).await?;
+    run.succeed(&format!(
+        "backup ls {STORAGE} --recovery-key-file {KEY_FILE}"
+    ))
+    .await?;
     let flags = end.map_or(String::new(), |end| format!(" --to-entry {end}"));
     let new = restore(run, &first, &flags).await?;
     if end.is_some_and(|end| end != new.last_entry) {
@@ -191,7 +202,7 @@ pub(super) async fn with_archive(run: &Run, load: &Load) -> Result<(), Failure> 
 
 /// The parts of the archived log after the newest backup.
 async fn archived_parts(run: &Run) -> Result<Vec<LogPart>, Failure> {
-    let parts = list_log(&run.storage.open()).await;
+    let parts = list_log(&run.storage.decrypted(&[]).await?).await;
     let parts = parts.map_err(|error| error.to_string())?;
     let newest = run.storage.backups().pop();
     let newest = newest.and_then(|name| backup::manifest::parse_name(&name));
@@ -410,6 +421,7 @@ fn restore_line(first: &str, flags: &str) -> String {
 }
 
 async fn restore(run: &Run, first: &str, flags: &str) -> Result<NewCluster, Failure> {
+    run.storage.check_encrypted()?;
     run.step("The operator restores a backup.");
     let (new, _) = run
         .create_cluster(first, &restore_line(first, flags))

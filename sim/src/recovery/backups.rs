@@ -2,6 +2,7 @@
 //! storage have faults. [`super::restore`] has the ending.
 
 use super::claims::current_state;
+use super::pruning::{Policy, run_pruner};
 use super::restore::Restore;
 use super::schedule::Schedule;
 use super::storage::{MemoryStorage, entries};
@@ -25,6 +26,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
 use rt::TaskGroup;
+use rt::storage::Storage;
 use scenarios::{Failure, failure};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -49,6 +51,7 @@ const OPTIONAL: [(Step, u32); 2] = [(Step::Create, 2), (Step::ArchiveOnce, 5)];
 pub(crate) struct Backups {
     operator: Rc<Operator>,
     working: JoinHandle<()>,
+    pruning: JoinHandle<()>,
     schedule: Option<Schedule>,
     /// Waits for scheduled backups after the faults, while the other workloads settle.
     finishing: Option<JoinHandle<Result<(), Failure>>>,
@@ -57,7 +60,9 @@ pub(crate) struct Backups {
 pub(super) struct Operator {
     pub(super) source: Cluster,
     pub(super) storage: MemoryStorage,
-    pub(super) recovery_key: String,
+    /// The last one is current.
+    pub(super) recovery_keys: RefCell<Vec<String>>,
+    pub(super) policy: Cell<Policy>,
     /// When each successful `backup create` began, by the name of its backup.
     pub(super) created: RefCell<BTreeMap<String, Duration>>,
     /// When the last successful command began.
@@ -73,10 +78,25 @@ impl Backups {
         let storage = MemoryStorage::new(source.world.stream("backups.storage"));
         let shell = Shell::new(&[source], storage.open());
         let key = run(source, &shell, "backup key").await?;
+
+        let mut rng = source.world.stream("backups.retention");
+        let policy = Policy {
+            last: rng.random_range(1..=3),
+            age_ms: if rng.random_bool(0.4) {
+                rng.random_range(200..1_500)
+            } else {
+                0
+            },
+        };
+        if rng.random_bool(0.25) {
+            storage.deny_deletes();
+        }
+
         let operator = Rc::new(Operator {
             source: source.clone(),
             storage,
-            recovery_key: key.text.lines().take(1).collect(),
+            recovery_keys: RefCell::new(vec![key.text.lines().take(1).collect()]),
+            policy: Cell::new(policy),
             created: RefCell::default(),
             complete_until: Cell::default(),
             may_lack_topics: Cell::default(),
@@ -88,6 +108,7 @@ impl Backups {
             None => spawn(Rc::clone(&operator).work(Arc::clone(done))),
         };
         Ok(Backups {
+            pruning: spawn(run_pruner(Rc::clone(&operator), Arc::clone(done))),
             operator,
             working,
             schedule,
@@ -100,6 +121,7 @@ impl Workload for Backups {
     fn stop(&mut self) -> LocalBoxFuture<'_, ()> {
         Box::pin(async {
             drop((&mut self.working).await);
+            drop((&mut self.pruning).await);
             // The schedule must outlast the operations on machines, which are still under way.
             if self.operator.source.plan.changes_machines() {
                 return;
@@ -124,13 +146,26 @@ impl Workload for Backups {
             if let Some(schedule) = self.schedule.take() {
                 schedule.finish().await?;
             }
+            let (storage, policy) = (&self.operator.storage, self.operator.policy.get());
+            storage.check_age(self.operator.created.borrow().keys(), policy.age_ms)?;
+
+            self.operator.perhaps_replace_key().await?;
             Restore::new(&self.operator).run(removed_topics).await
         }))
     }
 
     fn judge(self: Box<Self>, ending: &Ending<'_>, _: &mut Report) {
         let storage = &self.operator.storage;
-        if let Err(failure) = storage.check_log().and(storage.check_one_cluster()) {
+        let mut checks = vec![
+            storage.check_log(),
+            storage.check_one_cluster(),
+            storage.check_no_futile_removal(),
+        ];
+        // Before their upgrade, clusters store plaintext.
+        if !self.operator.source.plan.two_versions {
+            checks.push(storage.check_encrypted());
+        }
+        for failure in checks.into_iter().filter_map(Result::err) {
             ending.cluster.recorder.fail(failure);
         }
     }
@@ -139,6 +174,24 @@ impl Workload for Backups {
 impl Operator {
     pub(super) fn shell(&self) -> Shell {
         Shell::new(&[&self.source], self.storage.open())
+    }
+
+    pub(super) fn recovery_keys(&self) -> Vec<String> {
+        self.recovery_keys.borrow().clone()
+    }
+
+    /// The storage as a checker reads it.
+    pub(super) async fn decrypted(&self) -> Result<Storage, Failure> {
+        self.storage.decrypted(&self.recovery_keys()).await
+    }
+
+    /// A backup that is to be restored must stay the newest one.
+    async fn perhaps_replace_key(&self) -> Result<(), Failure> {
+        let (plan, mut rng) = (&self.source.plan, self.source.world.stream("backups.key"));
+        if self.is_cut_short.get() || plan.two_versions || !rng.random_bool(0.15) {
+            return Ok(());
+        }
+        super::keys::replace(self, !plan.machines && rng.random_bool(0.5)).await
     }
 
     async fn work(self: Rc<Self>, done: Arc<AtomicBool>) {
@@ -153,7 +206,6 @@ impl Operator {
         let (plan, recorder) = (&self.source.plan, &self.source.recorder);
         let has_race = plan.streams && plan.nodes == 1 && rng.random_bool(0.25);
         let halfway = recorder.now() + plan.duration / 2;
-        let keep = rng.random_range(1..=3);
         // Only a fast storage allows long chains of incremental backups.
         self.storage
             .set_latency(if rng.random_bool(0.7) { 3 } else { 30 });
@@ -179,7 +231,7 @@ impl Operator {
             }
             match step {
                 Step::Create => drop(self.create("", &mut rng).await),
-                Step::Prune => self.prune(keep, has_faults, &mut rng).await,
+                Step::Prune => self.prune(has_faults, &mut rng).await,
                 Step::ArchiveOnce => drop(self.attempt("archive --once", &mut rng).await),
                 Step::Archive => self.archive(&mut rng).await,
             }
@@ -192,7 +244,7 @@ impl Operator {
     }
 
     pub(super) async fn manifest(&self, name: &str) -> Result<Manifest, Failure> {
-        let listed = backup::archive::list(&self.storage.open()).await;
+        let listed = backup::archive::list(&self.decrypted().await?).await;
         let found = listed
             .into_iter()
             .flatten()
@@ -204,7 +256,7 @@ impl Operator {
     /// Whether the newest backup has caught a transaction between its decision and its markers.
     async fn has_ending_transaction(&self) -> Option<bool> {
         let manifest = self.manifest(&self.storage.backups().pop()?).await.ok()?;
-        let stored = StoredTopics::list(&self.storage.open(), &manifest)
+        let stored = StoredTopics::list(&self.decrypted().await.ok()?, &manifest)
             .await
             .ok()?;
         let (mut open, mut undecided) = (Vec::new(), Vec::new());
@@ -279,17 +331,19 @@ impl Operator {
         Some(name.to_owned())
     }
 
-    /// The newest `keep` backups must stay, with the archive after them, even if the command fails.
-    async fn prune(&self, keep: usize, has_faults: bool, rng: &mut ChaCha8Rng) {
-        let created = self.create(&format!(" --keep {keep}"), rng).await;
+    /// The last backups must stay, with the archive after them, even if the command fails.
+    async fn prune(&self, has_faults: bool, rng: &mut ChaCha8Rng) {
+        let policy = self.policy.get();
+        let (keep, created) = (policy.last, self.create(&format!(" {policy}"), rng).await);
         let (recorder, backups) = (&self.source.recorder, self.storage.backups());
         if let Err(failure) = self.storage.check_kept(keep) {
             recorder.fail(failure);
         }
         // A backup in which a volume has failed does not count.
-        if created.is_some() && !has_faults && self.source.plan.workers == 0 && backups.len() > keep
-        {
-            recorder.fail(failure!("--keep {keep} leaves {backups:?}"));
+        let keeps_only_last = policy.age_ms == 0 && !self.storage.is_append_only();
+        let has_pruned = created.is_some() && !has_faults && self.source.plan.workers == 0;
+        if keeps_only_last && has_pruned && backups.len() > keep {
+            recorder.fail(failure!("{policy} leaves {backups:?}"));
         }
     }
 
@@ -358,7 +412,7 @@ impl Operator {
     }
 
     /// An archiver that has not exited must eventually store what is applied now.
-    async fn catch_up(&self) -> Result<(), Failure> {
+    pub(super) async fn catch_up(&self) -> Result<(), Failure> {
         let statuses = self.source.statuses().into_iter();
         let applied = statuses.map(|(_, status)| status.applied_index.0).max();
         eventually(async || {

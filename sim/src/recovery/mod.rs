@@ -6,6 +6,8 @@
 
 mod backups;
 mod claims;
+mod keys;
+mod pruning;
 mod restore;
 pub(crate) mod schedule;
 mod standby;

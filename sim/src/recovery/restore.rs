@@ -196,7 +196,7 @@ impl<'a> Restore<'a> {
 
     /// Chooses the time of an archived entry. The restore must end before the first later one.
     async fn choose_time(&mut self, backup: &Manifest, end: u64) -> Option<(String, u64)> {
-        let (storage, mut times) = (self.operator.storage.open(), BTreeMap::new());
+        let (storage, mut times) = (self.operator.decrypted().await.ok()?, BTreeMap::new());
         for part in list_log(&storage).await.ok()? {
             for entry in decode_entries(&fetch_part(&storage, &part).await.ok()?).ok()? {
                 times.insert(entry.index, time_of(&entry));
@@ -240,7 +240,7 @@ impl<'a> Restore<'a> {
         let shell = operator
             .shell()
             .with_configs(cluster)
-            .with_file(KEY_FILE, operator.recovery_key.clone());
+            .with_file(KEY_FILE, operator.recovery_keys().join("\n"));
         let restore = async || {
             cluster.erase_manager(&name);
             simdisk::disk(&name).power_on();
@@ -289,7 +289,12 @@ impl<'a> Restore<'a> {
     /// Removes or overwrites topics of the copy, and brings them back before their audit.
     async fn restore_topics(&mut self, cluster: &Cluster, target: &Target) -> Result<(), Failure> {
         let source = &self.operator.source;
-        let shell = Shell::new(&[cluster], self.operator.storage.open());
+        let mut shell = Shell::new(&[cluster], self.operator.storage.open());
+        // The copy has the storage keys up to its last entry. The archive may have later ones.
+        if !target.is_final {
+            let keys = self.operator.recovery_keys().join(" ");
+            shell = shell.with_variable("SEAWORTHY_RECOVERY_KEY", &keys);
+        }
         let state = cluster
             .handle(&manager(cluster))
             .ok_or("the restored manager has exited")?

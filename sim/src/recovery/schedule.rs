@@ -2,6 +2,7 @@
 //! faults, the storage must get new backups without any command, and lose the old ones.
 
 use super::backups::Operator;
+use super::pruning::{self, Policy};
 use super::storage::{MemoryStorage, entries};
 use super::{run, run_until};
 use crate::cluster::locked;
@@ -51,7 +52,6 @@ impl Bucket {
 #[derive(Clone)]
 pub(super) struct Schedule {
     operator: Rc<Operator>,
-    keep: usize,
     interval_ms: u64,
 }
 
@@ -68,17 +68,23 @@ impl Schedule {
         } else {
             (0.2, 1_000)
         };
-        if !rng.random_bool(share) {
+        // A schedule cannot be set before the upgrade.
+        if !rng.random_bool(share) || source.plan.two_versions {
             return Ok(None);
         }
-        let keep: usize = rng.random_range(1..=3);
+
+        // With an age, the backups of a clock that was ahead would outlast the run.
+        let policy = Policy {
+            age_ms: 0,
+            ..operator.policy.get()
+        };
+        operator.policy.set(policy);
         source.bucket.set(Some(operator.storage.clone()));
         let shell = operator.shell().with_variable(KEY_VARIABLE, KEY);
-        let line = format!("backup schedule set {STORAGE} --every {interval_ms}ms --keep {keep}");
+        let line = format!("backup schedule set {STORAGE} --every {interval_ms}ms {policy}");
         eventually(async || run(source, &shell, &line).await).await?;
         Ok(Some(Schedule {
             operator: Rc::clone(operator),
-            keep,
             interval_ms,
         }))
     }
@@ -91,7 +97,7 @@ impl Schedule {
             match rng.random_range(0..4) {
                 0 => {
                     operator
-                        .create(&format!(" --keep {}", self.keep), &mut rng)
+                        .create(&format!(" {}", operator.policy.get()), &mut rng)
                         .await;
                     pause.await;
                 }
@@ -114,7 +120,7 @@ impl Schedule {
 
     /// Waits until all kept backups are newer than the faults. The ending restores the last one.
     pub(super) async fn finish(self) -> Result<(), Failure> {
-        let (operator, keep) = (&self.operator, self.keep);
+        let (operator, keep) = (&self.operator, self.operator.policy.get().last);
         let (source, storage) = (&operator.source, &operator.storage);
         let state = eventually(async || super::claims::current_state(source).await).await?;
         let statuses = source.statuses().into_iter();
@@ -124,6 +130,9 @@ impl Schedule {
         operator.complete_until.set(Some(source.recorder.now()));
         operator.is_cut_short.set(true);
         eventually(async || {
+            if storage.is_append_only() && storage.backups().len() > keep {
+                pruning::prune(operator, Duration::from_secs(60)).await?;
+            }
             let backups = storage.backups();
             if backups.len() == keep && entries(&backups[0]).0 > applied {
                 // The schedule leaves out topics that have not recovered yet.
@@ -144,9 +153,25 @@ impl Schedule {
         source
             .recorder
             .sometimes("scheduled backups continued after the faults");
+        if storage.is_append_only() {
+            eventually(async || self.check_does_not_prune().await).await?;
+        }
         eventually(async || run(source, &operator.shell(), "backup schedule rm").await).await?;
         // The leader cancels its run within a second.
         sleep(Duration::from_millis(1_500)).await;
         storage.check_kept(keep)
+    }
+
+    /// Without the permission to delete, runs succeed, and the operator learns who has to prune.
+    async fn check_does_not_prune(&self) -> Result<(), Failure> {
+        let (source, shell) = (&self.operator.source, self.operator.shell());
+        let text = run(source, &shell, "backup schedule show").await?.text;
+        if text.contains("does not prune") && text.contains("last good") {
+            return Ok(());
+        }
+        Err(failure!(
+            ScheduledBackups,
+            "the storage denies deletes, but: {text}"
+        ))
     }
 }

@@ -15,6 +15,11 @@ pub(super) async fn run(pair: &Pair, standby: usize) -> Result<(), Failure> {
         NAMES[1 - standby]
     );
     let seed = format!("site seed {place} {}", NAMES[standby]);
+    // With a recovery key, `site seed` must get the storage keys from the primary.
+    if pair.draw(0..2) == 0 {
+        let line = format!("backup key --replace --context {}", NAMES[1 - standby]);
+        pair.command(&line).await.into_success()?;
+    }
     pair.command(&create).await.into_success()?;
     let status = || pair.leader(1 - standby).map(|primary| primary.status());
     let backed_up = pair
