@@ -64,7 +64,7 @@ class Database:
         """Returns a number of transactions that were committed before the backup."""
         before = self.commits(cluster, "bank-db")
         until("the load commits", lambda: self.commits(cluster, "bank-db") > before + 10, ignore=[Failure])
-        print(cluster.cli("backup create --storage backups --keep 1", "writers paused for"))
+        print(cluster.cli("backup create --storage backups --keep-last 1 --keep-daily 0s", "writers paused for"))
         return before + 10
 
     def check(self, cluster, service, commits):

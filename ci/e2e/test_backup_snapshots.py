@@ -11,7 +11,7 @@ import pytest
 
 from harness import expect, registry, run, until
 
-BACKUP = "backup create --storage backups --keep 1"
+BACKUP = "backup create --storage backups --keep-last 1 --keep-daily 0s"
 # Each writer counts in the volume `a` and then in `b`, so `a` is never more than one ahead.
 APPEND = "while sleep 0.005; do echo >> ${SEAWORTHY_VOLUME_S_A:-/a}/$0; echo >> ${SEAWORTHY_VOLUME_S_B:-/b}/$0; done"
 MMAP = """
@@ -169,7 +169,7 @@ def test_a_failed_backup_prunes_nothing_and_leaves_nothing(mount, new_cluster):
     expect_failure(machine, "raise --max-pause", "dump", flags="--max-pause 1ms")
     expect_failure(machine, "No space left")
     fill(machine, 1)
-    machine.cli("backup create --storage backups --keep 2")
+    machine.cli("backup create --storage backups --keep-last 2 --keep-daily 0s")
     assert first < set(os.listdir("backups")), "failed backups count as kept ones"
     fill(machine, 40)
     # No other process than a task may write to a volume.

@@ -49,7 +49,7 @@ def test_a_recorded_machine_registers_and_backups_continue(workdir, monkeypatch,
     cli("backup create --storage backups --keep 28", seconds=30)
     cli("cluster upgrade", seconds=30)
     cli("node promote w1", "w1 is a manager", 30)
-    cli(f"backup schedule set --storage {workdir}/backups --keep 2")
+    cli(f"backup schedule set --storage {workdir}/backups")
     cli("backup schedule run")
     cli("backup verify --storage backups", "is intact")
     cli("cluster verify")

@@ -119,6 +119,11 @@ fn cluster_is_restored_after_the_loss_of_all_machines() {
     assert_eq!(listed["backups"][0]["name"], made["name"]);
     check_interrupted_copies(home.path(), &storage);
     let with_key = ["--recovery-key-file", text(&key_file)];
+    let (code, message) = refused(&servers, &[&["backup", "drill"], &from[..]].concat());
+    assert!(
+        code == 2 && message.contains("only the recovery key can decrypt"),
+        "{message}"
+    );
     let drill = json(
         &servers,
         &[&["backup", "drill"], &from[..], &with_key].concat(),
@@ -134,11 +139,8 @@ fn cluster_is_restored_after_the_loss_of_all_machines() {
     let config = servers[0].home.join("node.toml");
     let restore = ["backup", "restore", "--config", text(&config)];
     let restore = [&restore[..], &from].concat();
-    let (code, message) = refused(&[], &restore);
-    assert!(
-        code == 2 && message.contains("only the recovery key can decrypt"),
-        "{message}"
-    );
+    let (_, message) = refused(&[], &restore);
+    assert!(message.contains("--recovery-key-file"), "{message}");
     let wrong = home.path().join("wrong");
     let other =
         secrets::recovery::RecoveryKey::generate(&mut rt::Rngs::from_seed([1; 32]).stream("x"));
@@ -147,7 +149,7 @@ fn cluster_is_restored_after_the_loss_of_all_machines() {
         &[],
         &[&restore[..], &["--recovery-key-file", text(&wrong)]].concat(),
     );
-    assert!(message.contains("cannot decrypt the backup"), "{message}");
+    assert!(message.contains("the newest recovery key"), "{message}");
     let restored = json(&[], &[&restore[..], &with_key].concat());
     assert_eq!(
         (&restored["keys"], &restored["secrets_readable"]),
@@ -161,7 +163,7 @@ fn cluster_is_restored_after_the_loss_of_all_machines() {
     // An older backup is not used silently when the newest one is corrupt.
     let name = made["name"].as_str().unwrap().replace("-0000", "-0009");
     fs::write(storage.join(&name), "half").unwrap();
-    let (code, message) = refused(&[], &[&["backup", "verify"], &from[..]].concat());
+    let (code, message) = refused(&[], &[&["backup", "verify"], &from[..], &with_key].concat());
     assert!(code == 7 && message.contains(&name), "{code} {message}");
     let (_, message) = refused(&[], &[&restore[..], &with_key].concat());
     assert!(message.contains("is corrupt"), "{message}");

@@ -188,7 +188,7 @@ fn topics_are_restored_after_the_loss_of_all_machines() {
         "group reset-offsets billing --topic orders --to 700",
     );
     let is_done = AtomicBool::new(false);
-    let create = format!("backup create {from} --keep 1 --exclude-topic logs");
+    let create = format!("backup create {from} --keep-last 1 --keep-daily 0s --exclude-topic logs");
     let made = thread::scope(|scope| {
         scope.spawn(|| {
             let rounds = (120..).take_while(|_| !is_done.load(Ordering::Relaxed));
@@ -262,9 +262,13 @@ fn a_topic_and_a_partition_are_restored_into_the_running_cluster() {
     let home = tempfile::tempdir().unwrap();
     let servers = brokers(home.path());
     let from = format!("--storage {}", home.path().join("backups").display());
-    for (round, command) in ["create", "create --keep 1", "archive --once"]
-        .iter()
-        .enumerate()
+    for (round, command) in [
+        "create",
+        "create --keep-last 1 --keep-daily 0s",
+        "archive --once",
+    ]
+    .iter()
+    .enumerate()
     {
         produce(&servers, ("orders", 0), round);
         produce(&servers, ("orders", 1), round);
