@@ -39,9 +39,9 @@ def expect_no_export(machine):
 
 
 def test_an_export_needs_no_second_copy_and_fails_alone_on_a_full_disk(new_cluster):
-    cluster = new_cluster(disk_bytes=1200 * MIB)
+    cluster = new_cluster(disk_bytes=1500 * MIB)
     machine = deploy(cluster)
-    fill(machine, 300)
+    fill(machine, 490)
     digest = inside(machine, "md5sum < /b/30").split()[0]
     cluster.cli("volume export s-b | tar -xO ./30 | md5sum", digest)
     assert "copying their files" not in machine.log()
@@ -123,7 +123,7 @@ class Import:
     def wait(self):
         """Returns why it has failed."""
         def ended():
-            volume = self.machine.json(f"volume inspect {self.name}")["volume"]
+            volume = self.machine.json(f"volume inspect {self.name}")
             return not volume.get("transfer") and volume
 
         return until("the import ends", ended, 90, ignore=[Failure]).get("failure")

@@ -162,10 +162,14 @@ impl Snapshots {
         });
         let result = reading.await;
         let images = lock(&session.images).clone();
-        if let Some(images) = images.filter(|_| result.is_err())
-            && let Some(why) = images.failure(&name).await
+        if let (Some(images), Err(error)) = (images, &result)
+            && error.kind() != ErrorKind::ConnectionReset
         {
-            return Err(Error::new(Code::Conflict, why));
+            // The archive cannot go on, so its mount and its snapshot must not stay.
+            let why = images.failure(&name).await;
+            let error = why.map_or_else(|| api_error(error), |why| Error::new(Code::Conflict, why));
+            session.phase.send_replace(Phase::Failed(error.clone()));
+            return Err(error);
         }
         let (progress, part) = result.map_err(|error| api_error(&error))?;
         if progress.is_complete {
