@@ -1,20 +1,26 @@
 """Default backups of databases under write load restore correctly.
 
-RESTORES is the number of backups and restores of each database. Each transaction adds one amount to
-an account and to a history, so the two sums are equal at any point in time.
+RESTORES is the number of backups and restores of each database, in each kind of volume. Each
+transaction adds one amount to an account and to a history, so the two sums are equal at any point
+in time.
 """
 
 import glob
 import json
 import os
+import random
 import shlex
+import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 import pytest
 
-from harness import Failure, expect, registry, until
+from harness import Failure, expect, registry, restic, until
+from harness.machines import power_off
 
 RESTORES = int(os.environ.get("RESTORES", 20))
+BACKUP = "backup create --storage backups --keep-last 2 --keep-daily 0s"
 SCHEMA = """create table accounts(id integer primary key, balance integer, filler text);
 create index by_balance on accounts(balance); create table history(amount integer);"""
 TRANSACTION = """begin; update accounts set balance = balance + $n where id = $((RANDOM % 20000 + 1));
@@ -44,17 +50,20 @@ class Database:
     def commits(self, cluster, service):
         return int(self.sql(cluster, service, "select count(*) from history;", seconds=180))
 
-    def start(self, cluster):
+    def start(self, cluster, volume={}):
         """The load comes from a second service, which shares the volumes for the socket or the file."""
         layer = registry.Layer().copy(*self.files).dirs("data", "log", uid=70, gid=70, mode=0o700)
         registry.push("library/database:latest", layer, Env=[f"PATH={POSTGRES}/bin:/usr/sbin:/usr/bin:/bin"])
         load = f"""until [ -e /log/go ]; do sleep 1; done
-        while sleep 0.02; do n=$((RANDOM % 99 + 1)); echo "{TRANSACTION}"
-          [ $n -gt 10 ] || echo "{self.checkpoint}"
-        done | {self.client} > /dev/null"""
+        while sleep 0.5; do
+          while sleep 0.02; do n=$((RANDOM % 99 + 1)); echo "{TRANSACTION}" || exit
+            [ $n -gt 10 ] || echo "{self.checkpoint}"
+          done | {self.client} > /dev/null
+        done"""
         services = {"db": self.service("db", **{"x-backup": True}),
                     "load": self.service("db", command=["sh", "-c", load.replace("$", "$$")])}
-        cluster.apply(json.dumps({"name": "bank", "services": services, "volumes": {"db-data": {}, "db-log": {}}}))
+        cluster.apply(json.dumps({"name": "bank", "services": services,
+                                  "volumes": {"db-data": volume, "db-log": volume}}))
         self.sql(cluster, "bank-db", "select 1;", seconds=180)
         self.sql(cluster, "bank-db", SCHEMA + self.fill)
         cluster.cli("service exec bank-db -- touch /log/go")
@@ -64,7 +73,7 @@ class Database:
         """Returns a number of transactions that were committed before the backup."""
         before = self.commits(cluster, "bank-db")
         until("the load commits", lambda: self.commits(cluster, "bank-db") > before + 10, ignore=[Failure])
-        print(cluster.cli("backup create --storage backups --keep-last 1 --keep-daily 0s", "writers paused for"))
+        print(cluster.cli(BACKUP))
         return before + 10
 
     def check(self, cluster, service, commits):
@@ -81,7 +90,7 @@ DATABASES = {
                *(f"{POSTGRES}/lib/{name}.so" for name in ["plpgsql", "dict_snowball", "amcheck"]),
                POSTGRES.replace("lib", "share") + "/**", "/usr/share/zoneinfo/UTC"],
         server="[ -e /data/base ] || initdb --no-sync --data-checksums --wal-segsize 1 -X /log/wal /data;"
-               " exec postgres -D /data -k /log",
+               " rm -f /data/postmaster.pid /log/.s.PGSQL.5432.lock; exec postgres -D /data -k /log",
         client="psql -h /log -qAt -v ON_ERROR_STOP=1",
         fill="insert into accounts select n, 0, repeat('x', 500) from generate_series(1, 20000) n;"
              " create extension amcheck;",
@@ -109,25 +118,50 @@ DATABASES = {
 }
 
 
+def cut_power_during_a_backup(cluster):
+    """The machine of the database loses power. Replicated volumes fail over meanwhile."""
+    machine = cluster[cluster.json("volume inspect bank-db-data")["volume"]["node"]]
+    other = next(other for other in cluster if other is not machine)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(other.try_cli, BACKUP)
+        time.sleep(random.uniform(0, 3))
+        power_off(machine)
+        time.sleep(12)
+        machine.boot()
+
+
+@pytest.mark.parametrize("kind", ["local", "replicated"])
 @pytest.mark.parametrize("name", DATABASES)
-def test_every_backup_under_load_restores(new_cluster, name):
-    # One machine, so that the two restored volumes are on the same worker.
-    cluster, database = new_cluster(size=1), DATABASES[name]
-    database.start(cluster)
+def test_every_backup_under_load_restores_across_power_cuts_and_prunes(cluster, name, kind):
+    database = DATABASES[name]
+    database.start(cluster, {"x-replicated": kind == "replicated"})
     for number in range(RESTORES):
+        if number % 5 == 2:
+            cut_power_during_a_backup(cluster)
         commits, copy = database.back_up(cluster), f"copy{number}"
+
         for part in "data", "log":
-            cluster.cli(f"backup restore-volumes --storage backups --volume bank-db-{part} --into {copy}-{part}")
+            source, target = f"bank-db-{part}", f"{copy}-{part}"
+            cluster.cli(f"volume create {target} --node m2")
+            if number % 5 == 3:
+                files = restic.unpack(source)
+                expect("", f"tar -cC {files} . | env {cluster['m1'].command} volume import {target} --replace")
+            else:
+                cluster.cli(f"backup restore-volumes --storage backups --volume {source} --into {target} --replace")
+
         volumes = {f"{copy}-{part}": {"external": True} for part in ("data", "log")}
         stack = f"check{number}"
         cluster.apply(json.dumps({"name": stack, "services": {"db": database.service(copy)}, "volumes": volumes}))
         database.check(cluster, f"{stack}-db", commits)
         cluster.cli(f"stack rm {stack}")
+        for volume in volumes:
+            cluster.cli(f"volume rm {volume}", seconds=30)
 
 
-def test_postgresql_under_load_is_restored_after_the_loss_of_all_machines(cluster):
+@pytest.mark.parametrize("kind", ["local", "replicated"])
+def test_postgresql_under_load_is_restored_after_the_loss_of_all_machines(cluster, kind):
     database, m1 = DATABASES["postgresql"], cluster["m1"]
-    database.start(cluster)
+    database.start(cluster, {"x-replicated": kind == "replicated"})
     commits = database.back_up(cluster)
     for machine in cluster:
         machine.wipe()

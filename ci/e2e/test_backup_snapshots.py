@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from harness import expect, registry, run, until
+from harness import expect, registry, restic, run, until
 
 BACKUP = "backup create --storage backups --keep-last 1 --keep-daily 0s"
 # Each writer counts in the volume `a` and then in `b`, so `a` is never more than one ahead.
@@ -47,7 +47,7 @@ def deploy(cluster, **services):
     services = {name: {**keys, "volumes": ["a:/a", "b:/b"], "x-backup": number == 0}
                 for number, (name, keys) in enumerate(services.items())}
     cluster.apply(json.dumps({"name": "s", "services": services, "volumes": {"a": {}, "b": {}}}))
-    cluster.cli("backup key")
+    cluster.cli("backup key > key.txt")
     return cluster["m1"]
 
 
@@ -67,7 +67,7 @@ def expect_progress(path, seconds=30):
 
 
 def fill(machine, mib):
-    expect("", f"yes | head -c {mib}M > {files(machine, 'a')}/filler")
+    expect("", f"head -c {mib}M /dev/urandom > {files(machine, 'a')}/filler")
 
 
 @contextlib.contextmanager
@@ -95,12 +95,13 @@ def test_all_writers_of_all_volumes_stop_at_one_point_in_time(mount, new_cluster
         for name in services:
             sessions.enter_context(background(machine, f"service exec s-{name} -- sh -c '{APPEND}' exec-{name}"))
         for _ in range(3):
+            time.sleep(2)  # Timestamps of this age are trusted, and a mapped write may not change them.
             for writer in writers:
                 expect_progress(files(machine, "b") / writer)
             machine.cli(BACKUP, "writers paused for")
-            expect("", "for v in a b; do mkdir -p $v; cat backups/*.s-${v}_*.volume | tar -xC $v || exit; done")
+            a, b = restic.unpack("s-a"), restic.unpack("s-b")
             for writer in writers:
-                assert count(Path("a", writer)) - count(Path("b", writer)) in (0, 1), writer
+                assert count(a / writer) - count(b / writer) in (0, 1), writer
 
 
 def is_frozen(machine):
@@ -149,29 +150,21 @@ def test_neither_a_freeze_nor_a_stalled_upload_fails_a_health_check(new_cluster)
 
 
 def expect_failure(machine, *texts, flags=""):
-    """The backup fails, prunes no complete one, and stores no part of the volume `a`."""
-    before = set(os.listdir("backups"))
-    complete = tuple(name.split(".")[0] for name in before if ".s-a_" in name)
+    """The backup fails, and the last good copy of the volume `a` stays."""
     code, output = machine.try_cli(f"{BACKUP} {flags}")
-    assert code == 7 and all(text in output for text in texts), output
-    after = set(os.listdir("backups"))
-    assert {name for name in before if name.startswith(complete)} <= after
-    assert not [name for name in after - before if ".s-a_" in name]
+    assert code != 0 and all(text in output for text in texts), output
+    assert not (restic.unpack("s-a") / "filler").exists()
     expect_progress(files(machine, "b") / "container")
 
 
-def test_a_failed_backup_prunes_nothing_and_leaves_nothing(mount, new_cluster):
+def test_a_failed_backup_displaces_no_good_one(mount, new_cluster):
     mount("-t tmpfs -o size=20m none", "backups")
-    machine = deploy(new_cluster(size=1, disk_bytes=1 << 30), container=CONTAINER)
+    machine = deploy(new_cluster(size=1), container=CONTAINER)
     machine.cli(BACKUP)
-    first = set(os.listdir("backups"))
-    fill(machine, 40)
+
+    fill(machine, 4)
     expect_failure(machine, "raise --max-pause", "dump", flags="--max-pause 1ms")
-    expect_failure(machine, "No space left")
-    fill(machine, 1)
-    machine.cli("backup create --storage backups --keep-last 2 --keep-daily 0s")
-    assert first < set(os.listdir("backups")), "failed backups count as kept ones"
-    fill(machine, 40)
+
     # No other process than a task may write to a volume.
     with subprocess.Popen(["sh", "-c", f"while :; do echo 1<> {files(machine, 'a')}/filler; done"]) as stranger:
         try:
@@ -179,9 +172,20 @@ def test_a_failed_backup_prunes_nothing_and_leaves_nothing(mount, new_cluster):
         finally:
             stranger.kill()
 
+    fill(machine, 40)
+    expect_failure(machine, "No space left")
+
+
+def test_a_backup_needs_no_room_for_a_copy_but_an_export_does(new_cluster):
+    machine = deploy(new_cluster(size=1, disk_bytes=1 << 30), container=CONTAINER)
+    fill(machine, 40)
     disk = os.statvfs(machine.data)
     run("fallocate", "-l", str(disk.f_bavail * disk.f_frsize - (400 << 20)), machine.data / "ballast")
-    expect_failure(machine, "no space for a staging copy", "dump")
+
+    machine.cli(BACKUP, "writers paused for")
+    assert (restic.unpack("s-a") / "filler").read_bytes() == (files(machine, "a") / "filler").read_bytes()
+
+    assert "no space for a staging copy" in machine.try_cli("volume export s-a > /dev/null")[1]
     machine.cli("service scale s-container 0 --wait")
     machine.cli("volume export s-a | tar -xO ./filler | wc -c", str(40 << 20), seconds=30)
 
@@ -234,3 +238,7 @@ def test_reflinks_need_no_space_for_a_copy(new_cluster):
     checksum = machine.inside(f"cd {volumes}/s-a.*/_data && head -c 80000001 /dev/urandom | tee filler | cksum")
     machine.inside(f"cd {volumes} && sync -f . && fallocate -l $(($(df -m --output=avail . | tail -1) - 440))M .ballast")
     machine.cli("volume export s-a | tar -xO ./filler | cksum", checksum)
+
+    machine.inside(f"touch {volumes}/s-a.*/_data/filler")
+    machine.cli(BACKUP)
+    assert expect("", f"cksum < {restic.unpack('s-a')}/filler") == checksum

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from harness import Failure, expect, log, registry, until
+from harness import Failure, expect, log, registry, restic, until
 
 REPLICATE = "--replicate-volumes"
 # The ticks go outside the volumes, so only a freeze stops them. `stopped` is never synced.
@@ -161,11 +161,10 @@ def test_a_backup_pauses_nobody_and_is_restored_into_replicas(cluster):
     counting = "while sleep 0.05; do for v in a b; do echo >> /$$v/count; sync /$$v/count; done; done"
     machine = deploy(cluster, command=["sh", "-c", counting], stop_grace_period="1s", **{"x-backup": True})
     inside(machine, "echo unsynced > /b/file")
-    cluster.cli("backup key")
+    cluster.cli("backup key > key.txt")
     assert "paused" not in cluster.cli("backup create --storage backups")
-    expect("", "for v in a b; do mkdir $v; cat backups/*.s-${v}_*.volume | tar -xC $v || exit; done")
-    assert Path("a/count").stat().st_size - Path("b/count").stat().st_size in (0, 1)
-    until("the images are unmounted", lambda: not list(machine.data.glob("worker/exports/*")))
+    a, b = restic.unpack("s-a"), restic.unpack("s-b")
+    assert (a / "count").stat().st_size - (b / "count").stat().st_size in (0, 1)
     inside(machine, "rm /b/file")
     cluster.cli("backup restore-volumes --storage backups --volume s-b --replace", "s-b: restored")
     inside(machine, 'grep "^/dev/loop.* /b " /proc/mounts; cat /b/file', "unsynced", 60)

@@ -171,6 +171,21 @@ impl FileSystem {
     }
 }
 
+/// The files in the records of an image import. None if the file system is corrupt.
+pub(crate) fn files_in_image(records: &[Vec<u8>]) -> Option<Files> {
+    let mut image = vec![0; BLOCK_BYTES];
+    for record in records {
+        let (offset, rest) = record.split_first_chunk()?;
+        let (offset, data) = (u64::from_le_bytes(*offset) as usize, rest.get(4..)?);
+        image.resize(image.len().max(offset + data.len()), 0);
+        image[offset..][..data.len()].copy_from_slice(data);
+    }
+
+    let log = LOG_OFFSET as usize..LOG_OFFSET as usize + log_bytes(&image);
+    image.resize(image.len().max(log.end), 0);
+    FileSystem::parse(&image[..BLOCK_BYTES], image[log].to_vec()).map(|found| found.files())
+}
+
 /// The files of a mount.
 pub(super) struct PageCache {
     host_disk: simdisk::DiskHandle,

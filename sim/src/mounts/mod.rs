@@ -14,6 +14,7 @@ mod journal;
 mod replicas;
 mod storage_process;
 
+pub(crate) use file_system::files_in_image;
 pub(crate) use journal::Journal;
 pub(crate) use replicas::check_replicas;
 pub(crate) use storage_process::DIR as STORAGE_DIR;

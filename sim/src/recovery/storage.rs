@@ -41,7 +41,8 @@ pub(crate) struct MemoryStorage {
 
 struct Objects {
     by_name: BTreeMap<String, Bytes>,
-    /// The storage's clock: it advances by a millisecond with each write.
+    /// The storage's clock advances by a millisecond with each write. So it is decades behind, and
+    /// a pruner spares no pack for its age.
     now_ms: u64,
     modified_ms: BTreeMap<String, u64>,
     deleted: BTreeSet<String>,

@@ -12,6 +12,7 @@
 //! `images` checks what is pulled before a task stops, and what is kept for a failover.
 //! `releases` checks how releases end, and `old_cli` deploys before an upgrade.
 
+mod backups;
 pub(crate) mod builtin;
 mod images;
 mod kills;

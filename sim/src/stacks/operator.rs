@@ -1,6 +1,7 @@
 //! The operators of the generated stacks. One edits and applies the files, while another one works
 //! on workers and volumes. Both use the HTTP API.
 
+use super::backups::VolumeBackups;
 use super::old_cli;
 use super::releases::ReleaseChecker;
 use super::transfers::Archive;
@@ -80,6 +81,7 @@ enum Step {
     Move,
     Export,
     Import,
+    BackUp,
 }
 
 const OF_SERVICES: [(Step, u32); 19] = [
@@ -103,7 +105,7 @@ const OF_SERVICES: [(Step, u32); 19] = [
     (Step::Canary, 1),
     (Step::Switch, 1),
 ];
-const OF_WORKERS: [(Step, u32); 12] = [
+const OF_WORKERS: [(Step, u32); 13] = [
     (Step::Drain, 1),
     (Step::Label, 1),
     (Step::RestartWorker, 1),
@@ -115,7 +117,8 @@ const OF_WORKERS: [(Step, u32); 12] = [
     (Step::RemoveVolume, 1),
     (Step::Move, 4),
     (Step::Export, 2),
-    (Step::Import, 3),
+    (Step::Import, 2),
+    (Step::BackUp, 2),
 ];
 
 pub(super) struct Operator {
@@ -134,6 +137,7 @@ pub(super) struct Operator {
     /// The transfers that it has tried to cancel.
     pub(super) cancelled: RefCell<BTreeSet<u64>>,
     pub(super) archive: RefCell<Option<Archive>>,
+    pub(super) backups: RefCell<Option<VolumeBackups>>,
     /// Whether two machines have lost their replicas at the end. None until that is drawn.
     pub(super) has_wiped_replicas: Cell<Option<bool>>,
     pub(super) releases: Arc<Mutex<ReleaseChecker>>,
@@ -176,6 +180,7 @@ impl Operator {
             uploaded: RefCell::default(),
             cancelled: RefCell::default(),
             archive: RefCell::default(),
+            backups: RefCell::default(),
             has_wiped_replicas: Cell::default(),
             releases: Arc::default(),
         }
@@ -368,7 +373,7 @@ impl Operator {
             Step::StaleWrite => self.write_stale(name, rng).await?,
             Step::RemoveVolume => self.remove_volume(rng).await?,
             Step::Move => self.move_volume(worker, rng).await?,
-            Step::Export | Step::Import if rng.random_bool(0.25) => self.back_up(rng).await?,
+            Step::BackUp => self.back_up(rng).await?,
             Step::Export => self.export(rng).await?,
             Step::Import => self.import(rng).await?,
         }

@@ -1,11 +1,7 @@
-//! The operator's work on volumes: moves, exports, imports, backups and removals.
+//! The operator's work on volumes: moves, exports, imports and removals.
 
 use super::operator::Operator;
-use crate::cluster::Cluster;
-use crate::cluster::shell::{STORAGE, Shell};
 use crate::mounts::{check_replicas, wipe_storage};
-use crate::recovery::run_until;
-use crate::recovery::storage::MemoryStorage;
 use crate::workers::volume_data::{Location, VolumeData, is_orphan, places};
 use crate::workers::{newest, wait_until};
 use api_types::operations::*;
@@ -33,11 +29,11 @@ fn volume<O: Operation>(name: &str) -> Call<O> {
 }
 
 impl Operator {
-    fn data(&self) -> &VolumeData {
+    pub(super) fn data(&self) -> &VolumeData {
         &self.cluster.process_log.volumes
     }
 
-    fn pick_volume(&self, rng: &mut impl RngExt) -> Option<(String, Location)> {
+    pub(super) fn pick_volume(&self, rng: &mut impl RngExt) -> Option<(String, Location)> {
         places(&newest(&self.cluster)).into_iter().choose(rng)
     }
 
@@ -193,60 +189,6 @@ impl Operator {
         Some(())
     }
 
-    /// Backs up all volumes, and restores one, perhaps into another one. A corrupt backup must not
-    /// reach the disk.
-    pub(super) async fn back_up(&self, rng: &mut impl RngExt) -> Option<()> {
-        let (cluster, (name, place)) = (&self.cluster, self.pick_volume(rng)?);
-        let storage = MemoryStorage::new(cluster.world.stream("stacks.storage"));
-        storage.set_latency(3);
-        let failure_share = if rng.random_bool(0.3) { 0.2 } else { 0.0 };
-        storage.fail(failure_share);
-        let shell = Shell::new(&[cluster], storage.open());
-        let stop = || madsim::time::sleep(Duration::from_secs(3));
-        let count = self.data().model().acknowledged(&place.dir);
-        let all = Vec::from_iter(places(&newest(cluster)).into_keys()).join(" --volume ");
-        let line =
-            format!("backup create {STORAGE} --without-topics --without-secrets --volume {all}");
-        let is_complete = run_until(cluster, &shell, &line, stop()).await.is_ok();
-        storage.fail(0.0);
-        if !check_stored(cluster, &storage, is_complete)
-            .await?
-            .contains(&name)
-        {
-            return None;
-        }
-        places(&newest(cluster))
-            .get(&name)
-            .filter(|now| now.dir == place.dir)?;
-        let suffix = format!(".{name}_000000.volume");
-        let files = storage
-            .contents(&suffix)
-            .and_then(|bytes| unpack(&bytes).ok());
-        let writes =
-            files.and_then(|files| self.data().model().exported(&place.dir, count, &files));
-        let Some(writes) = writes else {
-            cluster.recorder.fail(failure!(
-                VolumeData,
-                "export_differs: the backup of {place:?}"
-            ));
-            return None;
-        };
-        storage.fail(failure_share);
-        if rng.random_bool(0.2) {
-            storage.damage(&storage.names(&suffix).pop()?);
-        }
-        let (into, _) = self.pick_volume(rng)?;
-        self.model().disturb_volumes();
-        self.data().model().restored.insert(into.clone(), writes);
-        let line =
-            format!("backup restore-volumes {STORAGE} --volume {name} --into {into} --replace");
-        run_until(cluster, &shell, &line, stop()).await.ok()?;
-        cluster
-            .recorder
-            .sometimes("a volume was restored from a backup");
-        Some(())
-    }
-
     /// In some runs, two machines lose their replicas once all are current and idle. So the model
     /// excuses nothing after the promotion. The error makes the cluster settle again.
     pub(super) fn wipe_replicas(&self) -> Result<(), Failure> {
@@ -339,7 +281,7 @@ impl Operator {
     }
 }
 
-fn unpack(archive: &[u8]) -> io::Result<Files> {
+pub(super) fn unpack(archive: &[u8]) -> io::Result<Files> {
     let mut files = Files::new();
     for entry in tar::Archive::new(archive).entries()? {
         let mut entry = entry?;
@@ -378,27 +320,4 @@ fn fill_holes(stored: &[u8]) -> Option<Vec<u8>> {
         contents.extend_from_slice(data.split_off(..length)?);
     }
     Some(contents)
-}
-
-/// Returns the volumes that the only backup in `storage` has. A backup that misses one stores the
-/// others, but its command must not have succeeded.
-async fn check_stored(
-    cluster: &Cluster,
-    storage: &MemoryStorage,
-    has_succeeded: bool,
-) -> Option<Vec<String>> {
-    let listed = backup::archive::list(&storage.open()).await.ok()?.pop()?;
-    let volumes = listed.manifest.ok()?.volumes.into_iter();
-    let (stored, missed): (Vec<_>, Vec<_>) = volumes.partition(|volume| volume.error.is_none());
-
-    if let Some(volume) = missed.first() {
-        cluster.recorder.sometimes("a backup missed a volume");
-        if has_succeeded {
-            cluster.recorder.fail(failure!(
-                RestoreComplete,
-                "backup_incomplete: the command has succeeded, but {volume:?} is missing"
-            ));
-        }
-    }
-    Some(stored.into_iter().map(|volume| volume.name).collect())
 }

@@ -10,11 +10,13 @@ mod unfinished;
 pub use remote::open_remote;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig, WriteMultipart};
+use object_store::{
+    ClientConfigKey, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig, WriteMultipart,
+};
 use rt::net::BoxFuture;
 use rt::storage::{Content, Error, NestedObject, Object, Storage, StorageDriver};
 use std::collections::BTreeMap;
@@ -29,6 +31,8 @@ const S3: &str = "s3://";
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
 /// Parts of an object that are sent at the same time.
 const PARTS_MAX: usize = 4;
+/// Larger objects are sent in parts. A pack of a volume is smaller.
+const SINGLE_PUT_BYTES_MAX: usize = 12 << 20;
 
 /// Whether a storage is opened for reading or also for writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -174,6 +178,21 @@ impl Opened {
     async fn put(self, name: String, mut content: Content) -> Result<(), Error> {
         let describe_error = |error: object_store::Error| failed(&name, &error);
         let path = self.path(&name)?;
+        let unreadable = |error| Error::Failed(format!("cannot read {name}: {error}"));
+
+        // One request instead of three, and a crash leaves no parts that S3 would charge for.
+        let mut first = Vec::new();
+        let mut first_bytes = 0;
+        while self.dir.is_none() && first_bytes <= SINGLE_PUT_BYTES_MAX {
+            let Some(part) = content.try_next().await.map_err(unreadable)? else {
+                let put = self.store.put(&path, PutPayload::from_iter(first)).await;
+                return put.map(drop).map_err(describe_error);
+            };
+            first_bytes += part.len();
+            first.push(part);
+        }
+        let mut content = stream::iter(first).map(Ok).chain(content);
+
         let upload = self
             .store
             .put_multipart(&path)
@@ -191,7 +210,7 @@ impl Opened {
                 Ok(part) => part,
                 Err(error) => {
                     writer.abort().await.map_err(describe_error)?;
-                    return Err(Error::Failed(format!("cannot read {name}: {error}")));
+                    return Err(unreadable(error));
                 }
             };
             writer

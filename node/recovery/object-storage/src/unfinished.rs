@@ -40,7 +40,10 @@ pub(super) fn protect(dir: &Path, name: &str) -> io::Result<()> {
         else {
             continue;
         };
-        let is_own = backup == name || SUFFIXES.iter().any(|suffix| backup.ends_with(suffix));
+        // The subdirectories of a storage have only our files.
+        let is_own = backup == name
+            || !subdirectories.is_empty()
+            || SUFFIXES.iter().any(|suffix| backup.ends_with(suffix));
         if !is_own || !number.bytes().all(|byte| byte.is_ascii_digit()) {
             continue;
         }

@@ -35,7 +35,15 @@ pub(crate) fn created(created: &Created) -> CommandOutput {
         ("topics", topics_of(manifest)),
         ("removed", removed.len().to_string()),
     ];
-    let mut text = table::pairs(&rows) + "the stored backup was read back and is intact\n";
+    let mut text = table::pairs(&rows) + "the stored backup was read back and is intact";
+    if manifest
+        .volumes
+        .iter()
+        .any(|volume| volume.snapshot.is_some())
+    {
+        text += "; of its volumes, only daily samples are read back";
+    }
+    text += "\n";
     let left_out = manifest.topics.iter().flat_map(|topics| &topics.left_out);
     let left_out: Vec<&str> = left_out.map(String::as_str).collect();
     if !left_out.is_empty() {
