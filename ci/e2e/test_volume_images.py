@@ -18,7 +18,7 @@ IMAGE_BYTES = 64 * MIB
 
 
 def fill(machine, mib):
-    """Writes distinct files of 10 MiB to the volume `b`."""
+    """Writes equal files of 10 MiB to the volume `b`."""
     inside(machine, "head -c 10m /dev/urandom > /b/1")
     inside(machine, f"for i in $(seq 2 {mib // 10}); do cp /b/1 /b/$i; sync /b/$i; done")
 
@@ -41,20 +41,21 @@ def expect_no_export(machine):
 def test_an_export_needs_no_second_copy_and_fails_alone_on_a_full_disk(new_cluster):
     cluster = new_cluster(disk_bytes=1500 * MIB)
     machine = deploy(cluster)
-    fill(machine, 490)
-    digest = inside(machine, "md5sum < /b/30").split()[0]
-    cluster.cli("volume export s-b | tar -xO ./30 | md5sum", digest)
+    fill(machine, 100)
+    digest = inside(machine, "md5sum < /b/9").split()[0]
+
+    # Backups leave 512 MiB free, and the data of stacks stops well before that.
+    disk = os.statvfs(machine.data)
+    run("fallocate", "-l", str(disk.f_bavail * disk.f_frsize - 540 * MIB), machine.data / "filler")
+    cluster.cli("volume export s-b | tar -xO ./9 | md5sum", digest)
     assert "copying their files" not in machine.log()
     expect_no_export(machine)
 
     export = start_export(machine)
-    disk = os.statvfs(machine.data)
-    run("fallocate", "-l", str(disk.f_bavail * disk.f_frsize - 530 * MIB), machine.data / "filler")
-    inside(machine, "for i in $(seq 2 9); do rm /b/$i; done; sync /b; "
-                    "for i in $(seq 20 29); do dd if=/b/1 of=/b/$i bs=1M conv=notrunc,fsync; done")
+    inside(machine, "for i in $(seq 2 9); do dd if=/b/1 of=/b/$i bs=1M conv=notrunc,fsync; done")
     _, errors = export.communicate(timeout=120)
     assert export.returncode != 0 and b"free space" in errors, errors
-    inside(machine, "md5sum < /b/29", digest)
+    inside(machine, "md5sum < /b/9", digest)
 
 
 def test_a_killed_process_leaves_no_export_behind(cluster):
