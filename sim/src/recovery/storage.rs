@@ -209,12 +209,6 @@ impl MemoryStorage {
         names.into_iter().map(str::to_owned).collect()
     }
 
-    /// The contents of the first object whose name ends with `suffix`.
-    pub(crate) fn contents(&self, suffix: &str) -> Option<Bytes> {
-        let names = self.names(suffix);
-        self.objects().by_name.get(names.first()?).cloned()
-    }
-
     /// The last entry up to which the archived log continues `entry` without a gap.
     pub(super) fn log_end(&self, mut entry: u64) -> u64 {
         for name in self.names(".log") {

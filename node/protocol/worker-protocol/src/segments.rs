@@ -5,7 +5,8 @@
 //! whose fingerprint differs, and gets only the chunks that it does not name as known. So the
 //! source keeps no state between backups, and failovers, moves and restores need no special care.
 //!
-//! The messages are protobuf, and each request may be repeated.
+//! The messages are protobuf, and each request may be repeated. A worker that is not ready, as while
+//! it takes the snapshot, responds after a delay without a body. The reader then asks again.
 
 use bytes::Bytes;
 
@@ -17,7 +18,7 @@ pub const IMAGE_CHUNK_BYTES: usize = 16 << 10;
 pub const CHUNKS_MAX: usize = SEGMENT_BYTES_MAX / IMAGE_CHUNK_BYTES;
 /// The longest path in a [`Key`].
 pub const PATH_BYTES_MAX: usize = 1 << 10;
-/// A [`Listing`] has at least this many segments, unless it is the last or not ready.
+/// A [`Listing`] has at least this many segments, unless it is the last.
 pub const LISTING_LEN_MIN: usize = 128;
 /// The most segments in a [`Listing`].
 pub const LISTING_LEN_MAX: usize = 4 << 10;
@@ -27,6 +28,11 @@ pub const WANTED_LEN_MAX: usize = 256;
 pub const CONTENTS_BYTES: usize = 2 << 20;
 /// The fingerprint of a segment that may change without notice. It equals no other, nor itself.
 pub const UNSTABLE: u64 = 0;
+
+/// The fingerprint of a chunk of an image that is all zeros. Its data is never sent.
+pub const ZERO_CHUNK: u64 = 0;
+/// The data of a [`ZERO_CHUNK`].
+pub const ZEROS: &[u8] = &[0; IMAGE_CHUNK_BYTES];
 
 /// Which state of a volume a request is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
@@ -83,8 +89,7 @@ pub struct Wanted {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Listing {
-    /// In strictly ascending order of their keys. Empty, and not the last, while the snapshot is
-    /// being taken: the reader repeats its request, which the worker delays.
+    /// In strictly ascending order of their keys.
     #[prost(message, repeated, tag = "1")]
     pub segments: Vec<Segment>,
     #[prost(bool, tag = "2")]
@@ -120,8 +125,7 @@ pub struct Key {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Contents {
-    /// For the first of the wanted segments, and for as many more as fit. Empty while the worker
-    /// is still reading: the reader repeats its request.
+    /// For the first of the wanted segments, and for as many more as fit.
     #[prost(message, repeated, tag = "1")]
     pub segments: Vec<Chunks>,
 }
@@ -137,7 +141,7 @@ pub struct Chunk {
     /// A 64-bit hash of the data.
     #[prost(fixed64, tag = "1")]
     pub fingerprint: u64,
-    /// Empty if the reader knows the fingerprint.
+    /// Empty if the reader knows the fingerprint, and for a [`ZERO_CHUNK`].
     #[prost(bytes = "bytes", tag = "2")]
     pub data: Bytes,
 }
@@ -149,6 +153,19 @@ impl Request {
             action: Some(action),
             round: 0,
         }
+    }
+}
+
+impl Chunk {
+    /// A chunk of an image, without its data if that is all zeros.
+    pub fn of_image(fingerprint: u64, data: Bytes) -> Self {
+        if data == ZEROS {
+            return Chunk {
+                fingerprint: ZERO_CHUNK,
+                data: Bytes::new(),
+            };
+        }
+        Chunk { fingerprint, data }
     }
 }
 

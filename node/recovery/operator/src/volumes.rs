@@ -19,6 +19,10 @@ use worker_protocol::segments::{Action, Contents, Listing, Pass, Read, Request};
 
 /// Timeout of a request, at least: long enough for an election, and for the sync of a copy.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a backup waits for a read, and for the snapshot. That may wait for others, and its pause
+/// may last an hour.
+const STALL_TIMEOUT: Duration = Duration::from_mins(5);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_hours(2);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -122,6 +126,31 @@ impl Export {
         );
     }
 
+    /// Repeats a request until the worker is ready. A disk that hangs must not hold up the backups
+    /// of other volumes for ever.
+    async fn await_response<T: Message + Default>(
+        &self,
+        pass: Pass,
+        action: Action,
+        timeout: Duration,
+    ) -> Result<T, String> {
+        let clock = &self.at.remote.clock;
+        let began = clock.now();
+        while clock.now().since(began) < timeout {
+            let body = self.request(pass, action.clone()).await?;
+            if !body.is_empty() {
+                let undecodable =
+                    |error| format!("the worker's response cannot be decoded: {error}");
+                return T::decode(body).map_err(undecodable);
+            }
+        }
+
+        let minutes = timeout.as_secs() / 60;
+        Err(format!(
+            "its worker has made no progress for {minutes} minutes: check its disk"
+        ))
+    }
+
     async fn request(&self, pass: Pass, action: Action) -> Result<Bytes, String> {
         let request = Request {
             round: self.round,
@@ -138,16 +167,18 @@ impl Export {
 
 impl Source for Export {
     async fn list(&self, pass: Pass, position: u64) -> Result<Listing, String> {
-        decode_message(self.request(pass, Action::List(position)).await?)
+        let timeout = match (pass, position) {
+            (Pass::Final, 0) => SNAPSHOT_TIMEOUT,
+            _ => STALL_TIMEOUT,
+        };
+        self.await_response(pass, Action::List(position), timeout)
+            .await
     }
 
     async fn read(&self, pass: Pass, read: Read) -> Result<Contents, String> {
-        decode_message(self.request(pass, Action::Read(read)).await?)
+        self.await_response(pass, Action::Read(read), STALL_TIMEOUT)
+            .await
     }
-}
-
-fn decode_message<T: Message + Default>(body: Bytes) -> Result<T, String> {
-    T::decode(body).map_err(|error| format!("the worker's response cannot be decoded: {error}"))
 }
 
 pub struct Import {

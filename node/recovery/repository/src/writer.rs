@@ -14,7 +14,7 @@ use crate::{Error, FileKind, Id, Repository};
 use std::collections::BTreeSet;
 use worker_protocol::segments::{
     CHUNKS_MAX, Chunk, Contents, IMAGE_CHUNK_BYTES, Key, LISTING_LEN_MAX, LISTING_LEN_MIN, Listing,
-    PATH_BYTES_MAX, Pass, Read, SEGMENT_BYTES_MAX, Segment, UNSTABLE, Wanted,
+    PATH_BYTES_MAX, Pass, Read, SEGMENT_BYTES_MAX, Segment, UNSTABLE, Wanted, ZERO_CHUNK, ZEROS,
 };
 
 pub(crate) const DAY_MS: u64 = 86_400_000;
@@ -202,9 +202,6 @@ impl Writer {
         let pause_ms = loop {
             let listing = self.packs.during(source.list(pass, position)).await?;
             let listing = listing.map_err(Error::Source)?;
-            if listing.segments.is_empty() && !listing.is_last {
-                continue; // The source has delayed its response, and is not ready yet.
-            }
             if listing.image_bytes.is_some() && pass == Pass::Live {
                 return Ok(None);
             }
@@ -293,8 +290,8 @@ impl Writer {
             };
             let contents = self.packs.during(source.read(pass, read)).await?;
             let contents = contents.map_err(Error::Source)?.segments;
-            if contents.len() > changed.len() {
-                return Err(protocol_error("more segments than were requested"));
+            if contents.is_empty() || contents.len() > changed.len() {
+                return Err(protocol_error("a wrong number of segments"));
             }
 
             for (at, read) in changed.drain(..contents.len()).zip(contents) {
@@ -351,6 +348,12 @@ impl Writer {
         let is_misaligned = |chunk: &Chunk| ![0, IMAGE_CHUNK_BYTES].contains(&chunk.data.len());
         if is_image && chunks.iter().any(is_misaligned) {
             return Err(protocol_error("a chunk of a wrong length"));
+        }
+
+        for chunk in &mut chunks {
+            if is_image && chunk.fingerprint == ZERO_CHUNK && chunk.data.is_empty() {
+                chunk.data = ZEROS.into();
+            }
         }
 
         let has_not_changed =

@@ -204,10 +204,9 @@ impl Source {
                 snapshot.read_chunks(machine, wanted.position, &known)
             };
             let chunks = self.with_repairs(context, read).await?;
-            let chunks = Vec::from_iter(chunks.into_iter().map(|chunk| Chunk {
-                fingerprint: chunk.fingerprint,
-                data: chunk.data,
-            }));
+            let chunks = chunks.into_iter();
+            let chunks =
+                Vec::from_iter(chunks.map(|chunk| Chunk::of_image(chunk.fingerprint, chunk.data)));
             contents.segments.push(Chunks { chunks });
             if contents.is_full() {
                 break;

@@ -7,7 +7,7 @@ use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use worker_protocol::segments::{
     CHUNKS_MAX, Chunk, Chunks, Contents, IMAGE_CHUNK_BYTES, Key, LISTING_LEN_MIN, Listing, Pass,
-    Read, Segment,
+    Read, Segment, ZERO_CHUNK, ZEROS,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -51,8 +51,8 @@ impl Volume {
         let chunks = self.segments.entry(segment).or_default();
         if self.is_image {
             let zero = Chunk {
-                fingerprint: 0,
-                data: Bytes::from_static(&[0; IMAGE_CHUNK_BYTES]),
+                fingerprint: ZERO_CHUNK,
+                data: ZEROS.into(),
             };
             chunks.resize(CHUNKS_MAX, zero);
             chunks[chunk] = random_chunk(seed, IMAGE_CHUNK_BYTES);
@@ -121,7 +121,7 @@ impl Source for Volume {
                 .unwrap()
                 .clone();
             for chunk in &mut chunks {
-                if wanted.known.contains(&chunk.fingerprint) {
+                if wanted.known.contains(&chunk.fingerprint) || chunk.data == ZEROS {
                     chunk.data.clear();
                 }
             }

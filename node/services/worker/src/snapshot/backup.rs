@@ -58,7 +58,10 @@ impl Snapshots {
         } else {
             self.serve_files(&session, name, request).await?
         };
-        if is_listing && let Ok(listing) = Listing::decode(response.clone()) {
+        if is_listing
+            && !response.is_empty()
+            && let Ok(listing) = Listing::decode(response.clone())
+        {
             response = Listing {
                 pause_ms,
                 ..listing
