@@ -1,5 +1,5 @@
-//! The retention policy of a run, and a pruner on another machine for a storage in which nobody else
-//! may delete.
+//! The retention policy of a run, and a pruner on another machine for a storage in which nobody
+//! else may delete.
 
 use super::backups::Operator;
 use super::run_until;

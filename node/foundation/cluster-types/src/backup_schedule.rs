@@ -35,8 +35,7 @@ pub struct BackupSchedule {
     /// Absent in a schedule of version 0.2. In a request, absent means the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
-    /// Only in a schedule of version 0.2: the number of complete backups to keep.
-    #[serde(default)]
+    /// The number of complete backups that a schedule of version 0.2 keeps. Otherwise zero.
     pub keep: u32,
     /// Only in a schedule of version 0.2: creates backups even without a recovery key.
     #[serde(default)]

@@ -1,7 +1,7 @@
 //! The keys that encrypt a storage, and their copies in it.
 //!
-//! The cluster has the storage keys. Before one encrypts anything, it is also stored in the storage,
-//! sealed to the recovery key. So the storage and the recovery key suffice after a total loss.
+//! The cluster has the storage keys. Before one encrypts anything, it is also stored in the
+//! storage, sealed to the recovery key. So these two suffice after a total loss.
 //!
 //! ```text
 //! name   = "keys/" public recovery key "/" id of the storage key, 16 hex digits

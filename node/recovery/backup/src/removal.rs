@@ -116,8 +116,8 @@ pub(crate) async fn remove_unused(
     Ok(())
 }
 
-/// The objects of a cluster's backups that do not exist, or not yet, unless a later backup builds on
-/// them.
+/// The objects of a cluster's backups that do not exist, or not yet, unless a later backup builds
+/// on them.
 pub(crate) async fn find_unused(
     storage: &Storage,
     cluster: ClusterId,

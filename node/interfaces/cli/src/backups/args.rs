@@ -105,7 +105,7 @@ pub enum Backup {
         place: StorageArgs,
         #[command(flatten)]
         retention: RetentionFlags,
-        /// Keep only this many backups. Timers from version 0.2 pass it, and must not fail unnoticed
+        /// Keep only this many backups. Timers from 0.2 pass it, and must not fail unnoticed
         #[arg(long, hide = true, conflicts_with = "RetentionFlags")]
         #[arg(value_parser = clap::value_parser!(u32).range(1..))]
         keep: Option<u32>,

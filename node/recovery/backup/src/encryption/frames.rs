@@ -6,8 +6,8 @@
 //! header = "SEACRYP" 0x01, id of the storage key u64, salt (24 bytes), crc32c of all that u32
 //! ```
 //!
-//! Every frame repeats the header, so a range is read with one request. The checksum tells a corrupt
-//! id from a key that the reader lacks.
+//! Every frame repeats the header, so a range is read with one request. The checksum tells a
+//! corrupt id from a key that the reader lacks.
 //!
 //! The object's key is derived from the storage key, the random salt and the object's name. The
 //! nonce has the frame's number, and whether it is the last one. So frames cannot be reordered, cut
@@ -86,8 +86,8 @@ impl Encryptor {
     }
 }
 
-/// The length of the plaintext of an object. A frame that is too short counts as one byte, so that a
-/// reader gets to it, and fails.
+/// The length of the plaintext of an object. A frame that is too short counts as one byte, so that
+/// a reader gets to it, and fails.
 pub(super) fn plain_bytes(stored_bytes: u64) -> u64 {
     if stored_bytes == OVERHEAD_BYTES as u64 {
         return 0;
