@@ -76,6 +76,16 @@ async fn create(
     // The retries of a failed run must not displace older backups.
     options.retention = options.retention.filter(|_| not_shared.is_none());
     let created = Box::pin(backups::create(&remote, &repository, &options)).await;
+    for volume in created.iter().flat_map(|created| &created.manifest.volumes) {
+        if let Some(snapshot) = volume.snapshot.filter(|snapshot| snapshot.lost_blobs > 0) {
+            tracing::warn!(
+                volume = volume.name,
+                chunks = snapshot.lost_blobs,
+                "the storage had lost data; this backup is complete, but earlier ones may not be"
+            );
+        }
+    }
+
     let mut report = backups::report(&created);
     report.error = report.error.or(not_shared);
     Ok(report)
