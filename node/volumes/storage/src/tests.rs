@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use worker_protocol::segments::{
+use worker_protocol::segments::{ZERO_CHUNK, ZEROS, 
     Action, Contents, Listing, Pass, Read, Request, SEGMENT_BYTES_MAX, Wanted,
 };
 
@@ -439,7 +439,8 @@ async fn read_snapshot(stream: &mut rt::Stream, snapshot: control::SnapshotInfo)
         image.resize(segment.key.number as usize * SEGMENT_BYTES_MAX, 0);
         let contents = Contents::decode(ask(read(&[position])).await).unwrap();
         for chunk in &contents.segments[0].chunks {
-            image.extend_from_slice(&chunk.data);
+            let is_zero = chunk.fingerprint == ZERO_CHUNK;
+            image.extend_from_slice(if is_zero { ZEROS } else { &chunk.data });
         }
     }
     image.resize(snapshot.size_bytes as usize, 0);
