@@ -145,6 +145,19 @@ mod tests {
     }
 
     #[test]
+    fn an_old_task_makes_room_for_a_new_replica() {
+        let mut world = ramping(2);
+        world.revise(WEB, |spec| spec.placement.replicas_per_node_max = 1);
+        world.run(30_000);
+        assert_eq!(state(&world), ([2, 1], Some(10)));
+
+        world.revise(WEB, |spec| spec.replicas = 3);
+        world.run(150_000);
+        assert_eq!(state(&world), ([1, 2], Some(10)));
+        assert_eq!(world.service(1).holds().count(), 1);
+    }
+
+    #[test]
     fn without_old_tasks_there_is_no_ramp() {
         let mut world = ramping(0);
         world.revise(WEB, |spec| spec.replicas = 3);

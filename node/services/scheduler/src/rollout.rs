@@ -170,6 +170,7 @@ impl<'a> Round<'a> {
     pub(super) fn resolve(&mut self, service: &'a Service, wanted: &[Slot<'a>]) {
         let policy = ReplacementPolicy::new(&service.current.spec);
         let mut budget = Budget::new(service, &policy, wanted);
+        self.make_room_during_ramp(service, wanted);
         for slot in wanted {
             let Some(preferred) = preferred_task(self.view, service, slot) else {
                 continue;
@@ -190,6 +191,44 @@ impl<'a> Round<'a> {
                 if stays.is_none_or(|stays| stays.id != other.id) {
                     self.set_desired(other, Desired::Stop);
                 }
+            }
+        }
+    }
+
+    /// During a ramp, old tasks stay beside their replacements. If that leaves no room for the only
+    /// task of another slot, one of them stops: the ramp would otherwise wait for that task for ever.
+    fn make_room_during_ramp(&mut self, service: &'a Service, wanted: &[Slot<'a>]) {
+        let version = service.current.template_version;
+        let is_stopping = |slot: &Slot<'_>| slot.count_occupying() > slot.live().count();
+        if service.ramp().is_none() || wanted.iter().any(is_stopping) {
+            return;
+        }
+
+        let alone = wanted.iter().filter(|slot| slot.live().count() == 1);
+        let mut tasks = alone.flat_map(Slot::live);
+        let Some(waiting) = tasks.find(|task| task.is_pending() && task.version == version) else {
+            return;
+        };
+        let timeout_ms = self.context.limits.pending_timeout_ms.max(1);
+        if !self.is_due(waiting.created_ms.saturating_add(timeout_ms)) {
+            return;
+        }
+        let spec = &service.current.spec;
+        let need = Requirements::for_placement(self.view, (service.id, version), spec);
+        if self.has_capacity_for_more(&need) {
+            return;
+        }
+
+        // Tasks of other services may end, and their changes do not trigger a check of this one.
+        self.check_every_pass();
+        for slot in wanted {
+            let new = slot.live().find(|task| task.version == version);
+            let old = slot.live().find(|task| task.version != version);
+            if let (Some(new), Some(old)) = (new, old)
+                && self.blocks(service, waiting, old)
+                && self.is_proven(service, new)
+            {
+                return self.set_desired(old, Desired::Stop);
             }
         }
     }
