@@ -4,8 +4,8 @@
 use super::application::VOLUME;
 use crate::cluster::Cluster;
 use crate::cluster::shell::{STORAGE, Shell};
-use crate::recovery::run_until;
 use crate::recovery::storage::MemoryStorage;
+use crate::recovery::{open_with_keys, run_until};
 use crate::run::ending::eventually;
 use madsim::time::sleep;
 use rand::RngExt;
@@ -17,6 +17,8 @@ use std::time::Duration;
 const SHARE: f64 = 0.6;
 /// Then the operator interrupts a backup.
 const BACKUP_MAX: Duration = Duration::from_secs(40);
+/// Long enough to find the leader if the first manager is cut off.
+const KEYS_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Retention {
     cluster: Cluster,
@@ -45,7 +47,11 @@ impl Retention {
         sleep(delay).await;
         self.back_up().await.ok();
 
-        let listed = backup::archive::list(&self.storage.open()).await;
+        let Some(repository) = open_with_keys(&self.cluster, &self.storage, KEYS_TIMEOUT).await
+        else {
+            return Ok(());
+        };
+        let listed = backup::archive::list(&repository.storage).await;
         let listed = listed.map_err(|error| failure!("listing the backups: {error}"))?;
         let manifests = listed.into_iter().filter_map(|listed| listed.manifest.ok());
         let volumes = manifests.flat_map(|manifest| manifest.volumes);

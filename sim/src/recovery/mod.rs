@@ -19,16 +19,21 @@ pub(crate) use standby::change_catalog;
 use crate::cluster::shell::{Printed, Shell};
 use crate::cluster::{Cluster, operator, setup};
 use crate::run::ending::{Workload, eventually};
+use crate::run::endpoints;
 use crate::run::plan::{Generated, Plan};
 use crate::trace::Level;
+use ::operator::backups::Repository;
+use client::remote::Remote;
 use fleet::secret::Secret;
 use manager_api::Handle;
+use rt::TaskGroup;
 use scenarios::{Failure, failure};
 use state::ClusterState;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
+use storage::MemoryStorage;
 
 /// A cluster that was restored from backups, or a standby that has taken over.
 #[derive(Clone)]
@@ -44,6 +49,29 @@ pub(crate) struct Copy {
     pub(crate) cuts: BTreeSet<[i64; 2]>,
     /// See [`remove_lost_topics`].
     pub(crate) removed_topics: BTreeSet<String>,
+}
+
+/// Opens the storage with the keys that the cluster has for it. None if they are needed and no
+/// manager responds within `timeout`.
+pub(crate) async fn open_with_keys(
+    cluster: &Cluster,
+    storage: &MemoryStorage,
+    timeout: Duration,
+) -> Option<Repository> {
+    let env = cluster.world.env(operator::HOST, operator::NoJournal);
+    let repository = Repository::new(storage.open(), String::new(), env.clone());
+    let is_encrypted = backup::encryption::has_encrypted_objects(&storage.open()).await;
+    if !is_encrypted.ok()? {
+        return Some(repository);
+    }
+
+    let tasks = TaskGroup::default();
+    let managers = endpoints(&cluster.manager_names());
+    let remote = Remote::new(&env, &tasks, managers, cluster.access.client_options());
+    let unlocking = Box::pin(repository.unlock_from_cluster(&remote));
+    let unlocked = madsim::time::timeout(timeout, unlocking).await;
+    tasks.stop().await;
+    unlocked.ok()?.ok().map(|()| repository)
 }
 
 /// Sets up what the plan has of them, before the faults begin.

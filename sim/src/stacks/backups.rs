@@ -6,24 +6,20 @@
 
 use super::operator::Operator;
 use super::transfers::unpack;
-use crate::cluster::operator::{HOST, NoJournal};
 use crate::cluster::shell::{STORAGE, Shell};
 use crate::mounts::files_in_image;
-use crate::recovery::run_until;
 use crate::recovery::storage::MemoryStorage;
-use crate::run::endpoints;
+use crate::recovery::{open_with_keys, run_until};
 use crate::workers::newest;
 use crate::workers::volume_data::{Location, places};
 use backup::Manifest;
 use backup::volumes::StoredVolume;
-use client::remote::Remote;
 use madsim::time::sleep;
 use operator::backups::Repository;
 use operator::backups::restore_volumes::VolumeReader;
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 use rand_chacha::ChaCha8Rng;
-use rt::TaskGroup;
 use scenarios::{Failure, failure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -136,7 +132,7 @@ impl Operator {
         backups: &mut VolumeBackups,
         before: Option<&Before>,
     ) -> Option<Vec<Manifest>> {
-        let repository = self.open(&backups.storage).await?;
+        let repository = open_with_keys(&self.cluster, &backups.storage, COMMAND_TIMEOUT).await?;
         let listed = backup::archive::list(&repository.storage).await.ok()?;
         let listed = Vec::from_iter(listed.into_iter().filter_map(|backup| backup.manifest.ok()));
         let names = BTreeSet::from_iter(listed.iter().map(Manifest::object_name));
@@ -297,27 +293,6 @@ impl Operator {
         let shell = Shell::new(&[&self.cluster], storage.open());
         let printed = run_until(&self.cluster, &shell, line, sleep(limit)).await;
         printed.ok().map(|printed| printed.text)
-    }
-
-    /// The storage with its keys. None if no manager responds.
-    async fn open(&self, storage: &MemoryStorage) -> Option<Repository> {
-        let cluster = &self.cluster;
-        let env = cluster.world.env(HOST, NoJournal);
-        let repository = Repository::new(storage.open(), String::new(), env.clone());
-        if !backup::encryption::has_encrypted_objects(&storage.open())
-            .await
-            .ok()?
-        {
-            return Some(repository);
-        }
-
-        let tasks = TaskGroup::default();
-        let managers = endpoints(&cluster.manager_names());
-        let remote = Remote::new(&env, &tasks, managers, cluster.access.client_options());
-        let unlocking = Box::pin(repository.unlock_from_cluster(&remote));
-        let unlocked = madsim::time::timeout(COMMAND_TIMEOUT, unlocking).await;
-        tasks.stop().await;
-        unlocked.ok()?.ok().map(|()| repository)
     }
 }
 
