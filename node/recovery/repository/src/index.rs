@@ -22,6 +22,9 @@ struct Index {
     packs: Vec<PackEntry>,
 }
 
+/// An index with its packs, or none if it is missing or corrupt.
+type IndexEntries = (Id, Option<Vec<PackEntry>>);
+
 /// Whether an index of ours lists trees or data. A backup needs only the trees of its parent, and
 /// must not download the far larger indexes of data. The name of an index is its hash, so a writer
 /// encrypts it anew until the last bit of the name has this meaning. That takes two attempts.
@@ -161,11 +164,10 @@ impl Repository {
         Ok(packs)
     }
 
-    /// An index that is missing or corrupt has no entries.
     pub(crate) fn read_indexes(
         &self,
         indexes: BTreeMap<Id, NestedObject>,
-    ) -> stream::BoxStream<'_, Result<(Id, Option<Vec<PackEntry>>), Error>> {
+    ) -> stream::BoxStream<'_, Result<IndexEntries, Error>> {
         let downloads = stream::iter(indexes).map(async |(id, object)| {
             let file = self.read(FileKind::Index, id, 0..object.bytes).await?;
             Ok((id, file))

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use worker_protocol::segments::{ZERO_CHUNK, ZEROS, 
-    Action, Contents, Listing, Pass, Read, Request, SEGMENT_BYTES_MAX, Wanted,
+use worker_protocol::segments::{
+    Action, Contents, Listing, Pass, Read, Request, SEGMENT_BYTES_MAX, Wanted, ZERO_CHUNK, ZEROS,
 };
 
 const GROUP: GroupId = GroupId(7);

@@ -18,8 +18,10 @@ const ID_BYTES: usize = 8;
 
 /// The id and the bytes of each key in the value of such a secret.
 pub fn parse(value: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
-    let records = value.chunks_exact(ID_BYTES + KEY_BYTES);
-    let records = records.filter_map(<[u8]>::split_first_chunk::<ID_BYTES>);
+    let (records, _) = value.as_chunks::<{ ID_BYTES + KEY_BYTES }>();
+    let records = records
+        .iter()
+        .filter_map(|record| record.split_first_chunk::<ID_BYTES>());
     records.map(|(id, key)| (u64::from_le_bytes(*id), key))
 }
 

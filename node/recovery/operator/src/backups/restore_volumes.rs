@@ -25,7 +25,7 @@ use worker_protocol::volume::{ARCHIVE_END, IMAGE_END, image_record};
 pub enum VolumeReader<'a> {
     Snapshot(Box<Reader>),
     /// From version 0.2.
-    Archive(TarObjects<'a>, &'a StoredVolume),
+    Archive(Box<TarObjects<'a>>, &'a StoredVolume),
     Ended,
 }
 
@@ -39,7 +39,7 @@ impl<'a> VolumeReader<'a> {
     ) -> Result<Self, backup::Error> {
         let Some(snapshot) = stored.snapshot else {
             let objects = TarObjects::new(&repository.storage, name, &stored.name);
-            return Ok(VolumeReader::Archive(objects, stored));
+            return Ok(VolumeReader::Archive(Box::new(objects), stored));
         };
 
         let repository = repository.volumes().open(backup, &stored.name)?;

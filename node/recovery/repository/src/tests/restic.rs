@@ -1,9 +1,5 @@
 //! `restic` is the independent judge of the format.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "runs another program on files"
-)]
+#![expect(clippy::disallowed_methods, reason = "runs another program on files")]
 
 use super::faults::history;
 use super::{Bucket, DIR, Volume};
