@@ -146,15 +146,27 @@ mod tests {
 
     #[test]
     fn an_old_task_makes_room_for_a_new_replica() {
-        let mut world = ramping(2);
-        world.revise(WEB, |spec| spec.placement.replicas_per_node_max = 1);
+        let mut world = SimulatedCluster::new(7, 3);
+        let mut spread = spec("web", 2);
+        spread.placement.replicas_per_node_max = 1;
+        world.create(spread);
+        world.converge(20_000);
+        world.revise(WEB, |spec| {
+            spec.update.ramp = Some(Ramp::default());
+            spec.command.push("2".to_owned());
+        });
         world.run(30_000);
         assert_eq!(state(&world), ([2, 1], Some(10)));
 
         world.revise(WEB, |spec| spec.replicas = 3);
-        world.run(150_000);
-        assert_eq!(state(&world), ([1, 2], Some(10)));
-        assert_eq!(world.service(1).holds().count(), 1);
+        for percent in [10, 25, 50, 75, 100] {
+            world.run(150_000);
+            let holds = world.service(1).holds().map(|hold| hold.percent);
+            assert!(holds.eq([percent]), "the ramp does not reach {percent}%");
+            web(&mut world).rollout.pass_step();
+        }
+        world.converge(20_000);
+        assert_eq!(state(&world), ([0, 3], None));
     }
 
     #[test]
