@@ -28,6 +28,8 @@ proptest! {
     ) {
         let (_dir, top, outside) = directories();
         let expected = hostile::build(&top, &outside, &steps);
+        // Writeback allocates blocks for extent trees, so it must not happen between two counts.
+        rustix::fs::syncfs(fs::File::open(&top).unwrap()).unwrap();
         let mut walker = Walker::open(&top).unwrap();
         walker.batch_len_max = batch_len_max;
         let (mut seen, mut open, mut blocks) = (vec![], vec![], std::collections::BTreeMap::new());
