@@ -5,8 +5,8 @@
 //! whose fingerprint differs, and gets only the chunks that it does not name as known. So the
 //! source keeps no state between backups, and failovers, moves and restores need no special care.
 //!
-//! The messages are protobuf, and each request may be repeated. A worker that is not ready, as while
-//! it takes the snapshot, responds after a delay without a body. The reader then asks again.
+//! The messages are protobuf, and each request may be repeated. A worker that is not ready, as
+//! while it takes the snapshot, responds after a delay without a body. The reader then asks again.
 
 use bytes::Bytes;
 

@@ -19,8 +19,8 @@ use worker_protocol::segments::{Action, Contents, Listing, Pass, Read, Request};
 
 /// Timeout of a request, at least: long enough for an election, and for the sync of a copy.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a backup waits for a read, and for the snapshot. That may wait for others, and its pause
-/// may last an hour.
+/// How long a backup waits for a read, and for the snapshot. That may wait for others, and its
+/// pause may last an hour.
 const STALL_TIMEOUT: Duration = Duration::from_mins(5);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_hours(2);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);

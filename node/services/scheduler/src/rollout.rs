@@ -196,7 +196,7 @@ impl<'a> Round<'a> {
     }
 
     /// During a ramp, old tasks stay beside their replacements. If that leaves no room for the only
-    /// task of another slot, one of them stops: the ramp would otherwise wait for that task for ever.
+    /// task of another slot, one of them stops: the ramp would otherwise wait for it forever.
     fn make_room_during_ramp(&mut self, service: &'a Service, wanted: &[Slot<'a>]) {
         let version = service.current.template_version;
         let is_stopping = |slot: &Slot<'_>| slot.count_occupying() > slot.live().count();

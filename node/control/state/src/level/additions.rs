@@ -199,16 +199,18 @@ pub const ADDITIONS: &[Addition] = &[
     Addition {
         name: "cluster-types BackupSchedule::retention",
         level: V0_3,
-        usage: Usage::Cluster(
-            |command| matches!(backup_change(command), Some(BackupChange::Set { schedule, .. }) if schedule.retention.is_some()),
-        ),
+        usage: Usage::Cluster(|command| match backup_change(command) {
+            Some(BackupChange::Set { schedule, .. }) => schedule.retention.is_some(),
+            _ => false,
+        }),
     },
     Addition {
         name: "cluster-types BackupReport::not_pruned",
         level: V0_3,
-        usage: Usage::Cluster(
-            |command| matches!(backup_change(command), Some(BackupChange::End { report, .. }) if report.not_pruned.is_some()),
-        ),
+        usage: Usage::Cluster(|command| match backup_change(command) {
+            Some(BackupChange::End { report, .. }) => report.not_pruned.is_some(),
+            _ => false,
+        }),
     },
 ];
 
