@@ -338,7 +338,7 @@ impl Client for Tenant {
         Box::pin(async {
             // Each needs new connections, which may first try the direct path and other managers.
             let (host, limit) = (Some(self.host.as_str()), 2 * TIMEOUT);
-            let kafka = timeout(limit, self.app.produce(host));
+            let kafka = timeout(limit, self.app.produce_across_leader_change(host));
             let etcd = timeout(limit, self.app.put(host));
             match futures::join!(kafka, etcd) {
                 (Ok(Some(())), Ok(Some(()))) => Ok(()),

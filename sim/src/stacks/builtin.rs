@@ -39,6 +39,8 @@ services:
   etcd: {image: quay.io/coreos/etcd, x-builtin: etcd}
 ";
 const TOPIC: &str = "orders";
+/// The default of Kafka's `retry.backoff.ms`.
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(700);
 
@@ -210,7 +212,8 @@ impl App {
     }
 
     /// Creates the topic by its use, and follows the advertised address of its leader.
-    async fn connect_to_leader(&self, host: Option<&str>) -> Option<Stream> {
+    /// Returns the connection and the leader's epoch.
+    async fn connect_to_leader(&self, host: Option<&str>) -> Option<(Stream, i32)> {
         let mut stream = self.connect(host, "kafka", 9092)?;
         let topic = MetadataRequestTopic {
             name: Some(TOPIC.to_owned()),
@@ -231,24 +234,54 @@ impl App {
                 all.topics
             ));
         }
-        let leader = all.topics.first()?.partitions.first()?.leader_id;
+        let partition = all.topics.first()?.partitions.first()?;
+        let leader = partition.leader_id;
         let broker = all.brokers.iter().find(|broker| broker.node_id == leader)?;
-        self.connect(host, &broker.host, u16::try_from(broker.port).ok()?)
+        let stream = self.connect(host, &broker.host, u16::try_from(broker.port).ok()?)?;
+        Some((stream, partition.leader_epoch))
     }
 
     pub(crate) async fn produce(&self, host: Option<&str>) -> Option<()> {
         let value = format!("{}:{}", self.stack, self.connections.get());
         self.produce_value(host, value.clone().into()).await?;
+        self.note_record(value);
+        Some(())
+    }
+
+    /// Sends a rejected record again once the partition has a new leader, as Kafka's producers do:
+    /// even a healthy cluster moves the lead back to the preferred replica. Without a new leader,
+    /// it never returns.
+    pub(crate) async fn produce_across_leader_change(&self, host: Option<&str>) -> Option<()> {
+        let value = format!("{}:{}", self.stack, self.connections.get());
+        let (stream, first_epoch) = self.connect_to_leader(host).await?;
+        if Self::append(stream, value.clone().into()).await.is_none() {
+            let stream = loop {
+                sleep(RETRY_BACKOFF).await;
+                let (stream, epoch) = self.connect_to_leader(host).await?;
+                if epoch > first_epoch {
+                    break stream;
+                }
+            };
+            Self::append(stream, value.clone().into()).await?;
+        }
+        self.note_record(value);
+        Some(())
+    }
+
+    fn note_record(&self, value: String) {
         self.cluster
             .recorder
             .sometimes("a container wrote to the built-in Kafka");
         self.records.borrow_mut().insert(value);
-        Some(())
     }
 
     /// The record is not audited.
     pub(crate) async fn produce_value(&self, host: Option<&str>, value: Vec<u8>) -> Option<()> {
-        let mut stream = self.connect_to_leader(host).await?;
+        let (stream, _) = self.connect_to_leader(host).await?;
+        Self::append(stream, value).await
+    }
+
+    async fn append(mut stream: Stream, value: Vec<u8>) -> Option<()> {
         let record = Record {
             timestamp: -1,
             key: None,
@@ -272,7 +305,7 @@ impl App {
     }
 
     async fn read_records(&self) -> Option<BTreeSet<String>> {
-        let mut stream = self.connect_to_leader(None).await?;
+        let (mut stream, _) = self.connect_to_leader(None).await?;
         let (mut values, mut fetch_offset) = (BTreeSet::new(), 0);
         loop {
             let partition = FetchPartition {
