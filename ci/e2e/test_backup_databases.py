@@ -120,7 +120,7 @@ DATABASES = {
 
 def cut_power_during_a_backup(cluster):
     """The machine of the database loses power. Replicated volumes fail over meanwhile."""
-    machine = cluster[cluster.json("volume inspect bank-db-data")["volume"]["node"]]
+    machine = cluster[cluster.json("volume inspect bank-db-data")["node"]]
     other = next(other for other in cluster if other is not machine)
     with ThreadPoolExecutor() as pool:
         pool.submit(other.try_cli, BACKUP)
