@@ -249,6 +249,8 @@ impl Model<'_> {
                 Refused
             }
             _ if self.grants.has_all() => Allowed,
+            // Only an admin may have a kernel mount a block image.
+            (_, Id::StartImport) if !self.request.body["image_bytes"].is_null() => Refused,
             _ => self
                 .everywhere(role)
                 .max(self.limited_role(role))
