@@ -74,6 +74,15 @@ impl ClusterState {
                 service.current.spec.name
             ));
         }
+        let mut all_tasks = view.tasks.of_worker(worker.id);
+        if let Some(job) = all_tasks.find(|task| view.is_running_job(task))
+            && let Some(service) = view.services.get(&job.service)
+        {
+            let name = &service.current.spec.name;
+            return Some(format!(
+                "the running job {name}, which a drain does not interrupt"
+            ));
+        }
         if tasks.next().is_some() {
             return Some("its tasks to move".to_owned());
         }
