@@ -8,6 +8,7 @@ use super::transfers::Archive;
 use crate::cluster::Cluster;
 use crate::cluster::operator::{self, HOST, NoJournal};
 use crate::env::task::spawn;
+use crate::run::ending::within;
 use crate::run::{client_endpoint_names, endpoints};
 use crate::trace::Level;
 use api_types::etag::{ETag, IfMatch};
@@ -45,6 +46,7 @@ use workloads::swarm::{Scale, Swarm};
 
 /// The label that keeps some services off a worker.
 pub(super) const LABEL: &str = "tier";
+const EARLY_REPAIR_MAX: Duration = Duration::from_secs(60);
 const TIMEOUTS: &str = "--timeout 1500ms --wait-timeout 1500ms";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -231,6 +233,13 @@ impl Operator {
         };
         let kills = super::kills::run(&self.cluster, self.rng(), &done);
         futures::join!(deployer, administrator, kills);
+
+        // The removal of a machine waits for one-off runs, and for tasks whose service has no other
+        // healthy one. It must end before the usual repair begins, which judges what fails here.
+        if self.model().must_drain {
+            let repairing = within(EARLY_REPAIR_MAX, async || self.repair_services().await);
+            repairing.await.ok();
+        }
     }
 
     /// None if a request has failed, or the step is not possible now.

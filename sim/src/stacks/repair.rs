@@ -11,20 +11,31 @@ use service::spec::{OnFailure, Traffic};
 use service::status::{Availability, Phase};
 use workloads::stacks::{Definition, EDIT_LABEL, is_own};
 
+const REFUSED: &str = "stack_differs: the operator's requests fail";
+
 impl Operator {
     /// An error if a request has failed.
     pub(super) async fn repair(&self) -> Result<(), Failure> {
+        self.repair_workers().await.ok_or(REFUSED)?;
+        self.repair_volumes().await.ok_or(REFUSED)?;
+        self.repair_services().await?;
+
         let wanted = self.model().wanted.clone();
-        let refused = "stack_differs: the operator's requests fail";
-        self.repair_workers().await.ok_or(refused)?;
-        self.remove_runs().await.ok_or(refused)?;
-        self.repair_volumes().await.ok_or(refused)?;
+        wanted
+            .values()
+            .try_for_each(|service| self.check_replication(service))
+    }
+
+    /// Cancels one-off runs, and deploys the files without their mistakes.
+    pub(super) async fn repair_services(&self) -> Result<(), Failure> {
+        let wanted = self.model().wanted.clone();
+        self.remove_runs().await.ok_or(REFUSED)?;
         wanted
             .keys()
             .try_for_each(|name| self.check_given_up(name))?;
         self.repair_releases();
         for service in wanted.values() {
-            self.repair_service(service).await.ok_or(refused)?;
+            self.repair_service(service).await.ok_or(REFUSED)?;
         }
         let state = newest(&self.cluster);
         let stacks = self.model().names();
@@ -44,9 +55,7 @@ impl Operator {
         if let Some(output) = failed {
             return Err(failure!(Converged, "apply_fails: {output}"));
         }
-        wanted
-            .values()
-            .try_for_each(|service| self.check_replication(service))
+        Ok(())
     }
 
     /// A release can fail after its `apply` has returned, and then the stack differs from its file.
