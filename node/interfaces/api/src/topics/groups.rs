@@ -106,12 +106,21 @@ pub(crate) async fn show(call: ApiRequest) -> Result<GroupAnswer, Error> {
     let group = broker.describe_group(&name);
     let group = group.map_err(|code| group_error(&name, code))?;
     let group = group.ok_or_else(|| unknown(&*broker, &name))?;
+
+    // The members of a built-in service's group know their topics without its namespace.
+    let namespace = stream::topics::namespace_of(&name).unwrap_or_default();
+    let with_namespace = |mut place: TopicPartition| {
+        if !place.topic.starts_with(namespace) {
+            place.topic.insert_str(0, namespace);
+        }
+        place
+    };
     let readers: BTreeMap<TopicPartition, &str> = group
         .members
         .iter()
         .flat_map(|member| {
             let places = assigned_partitions(&member.assignment).into_iter();
-            places.map(|place| (place, member.member_id.as_str()))
+            places.map(|place| (with_namespace(place), member.member_id.as_str()))
         })
         .collect();
     let places: BTreeSet<&TopicPartition> = committed.keys().chain(readers.keys()).collect();
