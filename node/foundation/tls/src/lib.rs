@@ -150,13 +150,14 @@ pub enum Refused {
     Other,
 }
 
-/// The cryptography of all TLS connections.
+/// The cryptography of all TLS connections: the default of the process, or else that of ring.
 #[expect(
     deprecated,
     reason = "ring has no post-quantum key exchange, but deny.toml bans the alternative, aws-lc"
 )]
 pub fn crypto_provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    let installed = CryptoProvider::get_default().map(|provider| CryptoProvider::clone(provider));
+    installed.unwrap_or_else(rustls::crypto::ring::default_provider)
 }
 
 /// Makes [`crypto_provider`] the default of the process, which HTTP clients require. Idempotent.
