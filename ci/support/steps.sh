@@ -20,7 +20,7 @@ failed=()
 table=()
 # The output of each step.
 logs=$(mktemp -d)
-trap 'rm -rf "$logs"' EXIT
+trap 'stop_background; rm -rf "$logs"' EXIT
 # Tests that this machine cannot run add a line here: see `ci/support/skip`.
 export SKIPPED_TESTS=${SKIPPED_TESTS:-$logs/skipped-tests}
 touch "$SKIPPED_TESTS"
@@ -50,6 +50,18 @@ storm() { sim run --quiet -p storm -- "$@"; }
 # Prints the path of the simulator's binary. Cargo's directory for `dev` has another name.
 storm_binary() { echo "$PWD/target/sim/${STORM_PROFILE/dev/debug}/storm"; }
 
+# Ctrl-C does not reach a step in the background.
+stop_background() {
+    local pids=${background_pid:-}
+    while [[ -n $pids && ! -e $logs/$background.result ]]; do
+        local children
+        children=$(pgrep -d , -P "$pids") || true
+        # shellcheck disable=SC2086
+        kill ${pids//,/ } 2> /dev/null || true
+        pids=$children
+    done
+}
+
 is_wanted() { [[ " ${wanted[*]} " == *" $1 "* ]]; }
 
 # logged NAME COMMAND...: keeps a copy of the output, unless a terminal shows it with progress bars.
@@ -59,22 +71,41 @@ logged() {
 }
 
 # step NAME BUDGET COMMAND...: runs one check. BUDGET is its CPU time in seconds, or `-`.
+# The step that $background names gets only the idle CPU time of the later ones, and ends last.
 step() {
-    local name=$1 budget_s=$2 code=0 times real_s user_s system_s note=
+    local name=$1 budget_s=$2
     shift 2
     is_wanted "$name" || return 0
 
+    if [[ $name == "${background:-}" && ${#wanted[@]} -gt 1 ]]; then
+        echo "== $name: continues beside the next steps"
+        (renice -n 19 -p "$BASHPID" > /dev/null; run_step "$name" "$@") > "$logs/$name.later" 2>&1 &
+        background_pid=$!
+        background_budget_s=$budget_s
+    else
+        run_step "$name" "$@"
+        record_step "$name" "$budget_s"
+    fi
+}
+
+# run_step NAME COMMAND...: leaves the times and the exit code in a file.
+run_step() {
+    local name=$1 code
+    shift
     echo "${GITHUB_ACTIONS:+::group::}== $name: $*"
-    times=$(mktemp)
     # A subshell, so that a function stops at its first failing command: `f || ...` would disable
     # errexit.
     set +e
-    { TIMEFORMAT='%0R %0U %0S' && time { (set -e; logged "$name" "$@") 2>&3 3>&-; }; } 3>&2 2> "$times"
+    { TIMEFORMAT='%0R %0U %0S' && time { (set -e; logged "$name" "$@") 2>&3 3>&-; }; } 3>&2 2> "$logs/$name.times"
     code=$?
     set -e
-    read -r real_s user_s system_s < <(tail -n 1 "$times")
-    rm "$times"
+    echo "$(tail -n 1 "$logs/$name.times") $code" > "$logs/$name.result"
     [[ -z ${GITHUB_ACTIONS:-} ]] || echo "::endgroup::"
+}
+
+record_step() {
+    local name=$1 budget_s=$2 real_s user_s system_s code note=
+    read -r real_s user_s system_s code < "$logs/$name.result"
 
     if [[ $code -eq 0 ]]; then
         passed+=("$name")
@@ -89,6 +120,12 @@ step() {
 
 # Prints the times. The last line counts steps and skipped tests; the exit code matches it.
 finish() {
+    if [[ -n ${background_pid:-} ]]; then
+        wait "$background_pid" || true
+        cat "$logs/$background.later"
+        record_step "$background" "$background_budget_s"
+    fi
+
     # A step has passed only if it has run.
     for name in "${wanted[@]}"; do
         if [[ " ${passed[*]} ${failed[*]} " != *" $name "* ]]; then
