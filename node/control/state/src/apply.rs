@@ -299,6 +299,9 @@ impl<'a> Batch<'a> {
         if changes_keys(&command.op) {
             self.check_writable(context)?;
         }
+        if command.fence != 0 {
+            self.check_fence(command.fence)?;
+        }
         if !command.limits.is_empty() {
             self.with_keys(|keys| keys.check_limits(&command.limits))?;
         }

@@ -73,6 +73,18 @@ impl Batch<'_> {
         Ok(Done::Cluster(ClusterDone { json: json.into() }))
     }
 
+    pub(super) fn check_fence(&mut self, attempt: u64) -> Result<(), Abort> {
+        let cluster = self.take_cluster()?;
+        let is_current = cluster.fleet.is_current_attempt(attempt);
+        self.cluster = Some(cluster);
+
+        if !is_current {
+            let message = "the restore that has sent this request has ended";
+            return Err(refuse(Refusal::Conflict, message));
+        }
+        Ok(())
+    }
+
     fn check_claims(
         &mut self,
         context: &CommandContext,

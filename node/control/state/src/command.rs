@@ -63,6 +63,10 @@ pub struct Command {
     /// The namespaces to which it may add keys, with their limits as the leader knows them.
     #[prost(message, repeated, tag = "31")]
     pub limits: Vec<NamespaceLimit>,
+    /// The attempt at a restore that this command is part of; zero for none. It is refused after
+    /// that attempt has ended: see [`fleet::stack::recovery`].
+    #[prost(uint64, tag = "32")]
+    pub fence: u64,
     #[prost(
         oneof = "Op",
         tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30"

@@ -17,6 +17,9 @@ pub const CREDENTIALS_SECRET: &str = "_backup-storage";
 /// A [`CommandLock`] expires after this time without a renewal. By then, workers have killed the
 /// commands of a holder that has died.
 pub const LOCK_TTL_MS: u64 = 60_000;
+/// A local volume pauses its writers for a restore point, so its stack gets them this many times
+/// less often: hourly by default. So does a stack without data.
+pub const SLOW_POINTS_FACTOR: u64 = 12;
 
 const INTERVAL_MS: RangeInclusive<u64> = 1_000..=31 * 86_400_000;
 /// Pause after the first failure. It quadruples with each further one, up to the interval.
@@ -59,6 +62,10 @@ pub struct BackupSchedule {
     /// How long the writers of a volume may be frozen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause_ms_max: Option<u64>,
+    /// The time between the restore points of a stack. It is twelve times as long for one with
+    /// local volumes. Absent: stacks get points only on request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub point_interval_ms: Option<u64>,
 }
 
 /// The schedule, and the results of backups. Times are milliseconds since the Unix epoch.
@@ -173,11 +180,12 @@ impl BackupSchedule {
             .chain(&self.excluded_topics)
             .chain(&self.volumes);
         let bytes: usize = names.map(|name| name.len() + 1).sum();
+        let mut intervals = self.point_interval_ms.into_iter().chain([self.interval_ms]);
         if is_directory(&self.storage) && !self.storage.starts_with('/') {
             Err("the storage must be s3://BUCKET/PREFIX, or an absolute path on the managers")
         } else if ["/tmp", "/var/tmp"].contains(&self.storage.trim_end_matches('/')) {
             Err("systemd deletes a manager's temporary files when it stops: use another storage")
-        } else if !INTERVAL_MS.contains(&self.interval_ms) {
+        } else if intervals.any(|ms| !INTERVAL_MS.contains(&ms)) {
             Err("the interval must be between 1 second and 31 days")
         } else if bytes + self.storage.len() > TEXT_BYTES_MAX {
             Err("the storage and the names of topics and volumes exceed 16 KiB")

@@ -39,6 +39,7 @@ pub mod ports;
 pub mod ramp;
 pub mod release;
 pub mod resilience;
+pub mod restore;
 pub mod routes;
 pub mod schedule;
 pub mod serde_arc;

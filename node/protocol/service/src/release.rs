@@ -73,6 +73,9 @@ pub struct ReleaseInfo {
     /// The Git commit of the project.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
+    /// The restore point that was taken before it. For a restore: the point that it restores.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub point: Option<u64>,
     pub created_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_ms: Option<u64>,
@@ -88,6 +91,8 @@ pub enum ReleaseOrigin {
     #[default]
     Apply,
     Rollback,
+    /// It starts the services of a restore point on the data of that point.
+    Restore,
     /// It records changes to single services, such as `service update`, before the next release.
     Manual,
     /// It records services that existed before the stack had releases.
@@ -191,6 +196,9 @@ impl ReleaseInfo {
         match (self.origin, self.restores) {
             (_, Some(number)) => format!("rollback to {number}"),
             (ReleaseOrigin::Apply | ReleaseOrigin::Rollback, None) => "apply".to_owned(),
+            (ReleaseOrigin::Restore, None) => {
+                format!("restore of point {}", self.point.unwrap_or_default())
+            }
             (ReleaseOrigin::Manual, None) => "manual changes".to_owned(),
             (ReleaseOrigin::Adopted, None) => "existing services".to_owned(),
         }

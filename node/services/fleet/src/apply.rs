@@ -5,7 +5,7 @@
 //! `acme`; `transfers`, moves and imports of volumes; `stacks`, ownership; `events`; `invariants`,
 //! what no command may do; `preparations`, what workers get ready in advance; `floating_ips`;
 //! `replication`, `replica_sets` and `storage`, replicated volumes; `releases` and `history`;
-//! `runs`, one-off commands.
+//! `recovery`, restore points and restores; `runs`, one-off commands.
 
 mod acme;
 mod breakers;
@@ -18,6 +18,7 @@ mod invariants;
 mod plan;
 mod preparations;
 mod recovered_volumes;
+mod recovery;
 mod register;
 mod releases;
 mod replica_sets;
@@ -114,6 +115,7 @@ impl Fleet {
             } => Ok(self.take_step(stack, *release, *status, step, at)),
             Command::StackControl { name, action } => self.control_stack(name, *action, at),
             Command::StackRemove { name } => self.remove_stack(name, at),
+            Command::StackRecovery { name, change } => self.change_recovery(name, change, at),
             Command::WorkerRegister(registration) => self.register_worker(registration, access, at),
             Command::WorkerReports { batch } => Ok(self.apply_reports(batch, at)),
             Command::WorkerStatus { term, changes } => Ok(self.set_status(*term, changes, at)),

@@ -1,6 +1,7 @@
 //! Commands of orchestration, as they are stored in the log.
 
 use crate::secret::Version;
+use crate::stack::recovery::RecoveryChange;
 use crate::stack::{Step, Submission};
 use base::records::{JsonCommand, write};
 use base::types::{Epoch, ServiceId, TaskId, Term, WorkerId};
@@ -144,6 +145,11 @@ pub enum Command {
     },
     /// Removes the services and the releases of a stack.
     StackRemove { name: String },
+    /// Takes a restore point of a stack, or restores one.
+    StackRecovery {
+        name: String,
+        change: Box<RecoveryChange>,
+    },
     /// Registers a worker with everything it has. Returns `CommandResult::WorkerRegistered`.
     WorkerRegister(Box<WorkerRegistration>),
     /// Applies reports of workers. Reports of an older epoch or incarnation, and repeated reports,
@@ -382,6 +388,7 @@ impl Command {
                 | Command::RampVerdict { .. }
                 | Command::ReleaseStep { .. }
                 | Command::StackRemove { .. }
+                | Command::StackRecovery { .. }
                 | Command::QuotaSet { .. }
                 | Command::StackControl {
                     action: StackAction::Stop,
@@ -403,6 +410,9 @@ impl Command {
     /// Whether it changes what users have stored. The others are what the cluster does by itself,
     /// and what an operator may need while it is read-only.
     pub fn changes_data(&self) -> bool {
+        if let Command::StackRecovery { change, .. } = self {
+            return matches!(**change, RecoveryChange::Submit { .. });
+        }
         matches!(
             self,
             Command::ServiceCreate { .. }

@@ -87,6 +87,7 @@ impl ClusterState {
             }
             BackupChange::Remove => {
                 self.fleet.drop_secret(CREDENTIALS_SECRET);
+                self.fleet.forget_points();
                 let status = self.backup_status_mut();
                 (status.schedule, status.run, status.is_requested) = (None, None, false);
                 (status.scheduled, status.manual.failure) = (BackupResults::default(), None);
@@ -152,6 +153,7 @@ impl ClusterState {
             return;
         }
         self.fleet.drop_secret(CREDENTIALS_SECRET);
+        self.fleet.forget_points();
         let status = self.backup_status_mut();
         let before = std::mem::take(status);
         status.scheduled.failure = before.schedule.map(|schedule| BackupFailure {
@@ -177,10 +179,12 @@ impl ClusterState {
         self.set_internal_secret(CREDENTIALS_SECRET, credentials, at)?;
         let status = self.backup_status_mut();
         let before = status.schedule.replace(schedule.clone());
-        if before.is_none_or(|before| before.storage != schedule.storage) {
-            (status.scheduled, status.since_ms) = (BackupResults::default(), now_ms);
-        }
         status.run = None;
+        if before.is_none_or(|before| before.storage != schedule.storage) {
+            status.scheduled = BackupResults::default();
+            status.since_ms = now_ms;
+            self.fleet.forget_points();
+        }
         let message = format!(
             "backups scheduled every {} s to {}",
             schedule.interval_ms / 1_000,

@@ -31,6 +31,11 @@ pub const ADDITIONS: &[Addition] = &[
         usage: Usage::Entry(|command| !command.limits.is_empty()),
     },
     Addition {
+        name: "state Command::fence",
+        level: V0_3,
+        usage: Usage::Entry(|command| command.fence != 0),
+    },
+    Addition {
         name: "state Op::CompactNamespace",
         level: V0_3,
         usage: Usage::Entry(|command| matches!(command.op, Some(Op::CompactNamespace(_)))),
@@ -162,6 +167,13 @@ pub const ADDITIONS: &[Addition] = &[
         usage: Usage::Cluster(|command| matches!(command, Fleet(FleetCommand::StackRemove { .. }))),
     },
     Addition {
+        name: "fleet Command::StackRecovery",
+        level: V0_3,
+        usage: Usage::Cluster(|command| {
+            matches!(command, Fleet(FleetCommand::StackRecovery { .. }))
+        }),
+    },
+    Addition {
         name: "fleet Command::VolumeSeed",
         level: V0_3,
         usage: Usage::Cluster(|command| matches!(command, Fleet(FleetCommand::VolumeSeed { .. }))),
@@ -201,6 +213,14 @@ pub const ADDITIONS: &[Addition] = &[
         level: V0_3,
         usage: Usage::Cluster(|command| match backup_change(command) {
             Some(BackupChange::Set { schedule, .. }) => schedule.retention.is_some(),
+            _ => false,
+        }),
+    },
+    Addition {
+        name: "cluster-types BackupSchedule::point_interval_ms",
+        level: V0_3,
+        usage: Usage::Cluster(|command| match backup_change(command) {
+            Some(BackupChange::Set { schedule, .. }) => schedule.point_interval_ms.is_some(),
             _ => false,
         }),
     },

@@ -221,6 +221,19 @@ fn malformed_commands_are_rejected_and_change_only_the_position() {
 }
 
 #[test]
+fn a_write_of_a_restore_that_has_ended_is_refused() {
+    let mut machine = TestState::new();
+    let outcome = machine.run(Command {
+        fence: 7,
+        op: Some(Op::Put(put("key", "old"))),
+        ..Command::default()
+    });
+
+    assert_eq!(refusal(&outcome), Some(Refusal::Conflict));
+    assert_eq!(machine.get("key", 0), None);
+}
+
+#[test]
 fn a_repeated_command_is_executed_once() {
     let mut m = TestState::new();
     let session = open(&mut m);

@@ -56,6 +56,11 @@ impl Fleet {
         if self.stack_services(stack).next().is_none() {
             return no_such_stack(stack);
         }
+        self.check_control(stack, action)?;
+        if action == StackAction::Start && self.has_mixture(stack) {
+            self.set_mixture(stack, false);
+        }
+
         let is_deploying = self
             .stacks
             .get(stack)
@@ -86,9 +91,22 @@ impl Fleet {
         Ok(CommandResult::Nothing)
     }
 
+    /// `start` is how an operator accepts the data that an aborted restore has left.
+    fn check_control(&self, stack: &str, action: StackAction) -> Result<(), Refused> {
+        if self.is_restoring(stack) || action == StackAction::Restart {
+            self.check_restored(stack)?;
+        }
+        if action == StackAction::Stop || self.has_mixture(stack) {
+            return Ok(());
+        }
+
+        let mut services = self.stack_services(stack);
+        services.try_for_each(|service| self.check_not_restoring(&service.current.spec))
+    }
+
     /// Makes each service stop after those that depend on it, also indirectly. They may still have
     /// to write to it.
-    fn order_stops(&mut self, stack: &str) {
+    pub(super) fn order_stops(&mut self, stack: &str) {
         let newest = self.stacks.get(stack).and_then(Stack::newest);
         let services = self.release_services(stack, newest.map_or(0, |info| info.number));
 
@@ -154,6 +172,9 @@ impl Fleet {
         let names = Vec::from_iter(services.map(|service| service.current.spec.name.clone()));
         if names.is_empty() && !self.stacks.contains_key(stack) {
             return no_such_stack(stack);
+        }
+        if self.is_restoring(stack) {
+            self.check_restored(stack)?;
         }
 
         for name in names {
@@ -225,7 +246,7 @@ impl Fleet {
                 status: ReleaseStatus::Succeeded,
                 ..ReleaseInfo::default()
             };
-            let number = self.add_release(stack, info, services);
+            let number = self.add_release(stack, info, services, at);
             self.stack_mut(stack).current = Some(number);
         }
     }
@@ -236,8 +257,12 @@ impl Fleet {
         stack: &str,
         info: ReleaseInfo,
         services: Vec<ReleaseService>,
+        at: EntryContext,
     ) -> u64 {
         let record = self.stack_mut(stack);
+        if record.id == 0 {
+            record.id = at.index;
+        }
         let number = record.newest().map_or(1, |newest| newest.number + 1);
         record.history.push(ReleaseInfo { number, ..info });
         record.sizes.insert(number, write(&services).len() as u64);

@@ -47,11 +47,12 @@ impl Fleet {
             restores: submission.restores,
             user: submission.user.clone(),
             commit: submission.commit.clone(),
+            point: submission.point,
             created_ms: self.view.calendar.date_ms(at.time_ms),
             ..ReleaseInfo::default()
         };
         let origin = info.describe_origin();
-        let number = self.add_release(stack, info, submission.services.clone());
+        let number = self.add_release(stack, info, submission.services.clone(), at);
 
         let watched = submission.watched.iter();
         let watched = watched.filter_map(|name| Some((name.clone(), self.written(name, at)?)));
@@ -63,8 +64,15 @@ impl Fleet {
             timeout_ms: submission.timeout_ms,
             no_rollback: submission.no_rollback,
             is_suspended: false,
+            awaits_point: submission.needs_point,
         };
-        self.stack_mut(stack).progress = Some(progress);
+        let record = self.stack_mut(stack);
+        record.progress = Some(progress);
+        if submission.needs_point {
+            // A point that has begun earlier would not have the latest writes.
+            record.recovery.attempt = None;
+            record.recovery.failure = None;
+        }
         self.trim_history(stack, at);
 
         let message = format!("release {number} of stack {stack} submitted ({origin})");
@@ -81,6 +89,7 @@ impl Fleet {
         at: EntryContext,
     ) -> Result<(), Refused> {
         self.check_history_size(submission, at)?;
+        self.check_restored(&submission.stack)?;
 
         let mut copy = self.clone();
         let mut removals = submission.removals.clone();
@@ -138,6 +147,10 @@ impl Fleet {
         let is_rolling_back = record.is_some_and(Stack::is_rolling_back);
 
         match step {
+            Step::Fail { reason, .. } if progress.awaits_point => {
+                self.fail_for_point(stack, reason, at);
+            }
+            _ if progress.awaits_point => {}
             Step::Write(name) if !progress.pending.contains(name) => {}
             Step::Write(name) if self.service(name).is_some_and(|old| old.removing) => {}
             Step::Write(name) if self.has_running_job(name) => {}

@@ -25,6 +25,7 @@ impl Fleet {
         self.check_condition(name, condition)?;
         let service = self.present_service(name)?;
         self.check_run(service, options)?;
+        self.check_not_restoring(&service.current.spec)?;
 
         let id = ServiceId(at.index);
         let slot = self.slot_of_run(service, options)?;

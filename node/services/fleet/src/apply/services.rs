@@ -22,6 +22,7 @@ impl Fleet {
         self.check_ports(spec)?;
         self.check_new_name(&spec.name)?;
         self.check_ownership(spec, at)?;
+        self.check_not_restoring(spec)?;
         self.check_volume_sizes(spec)?;
         self.check_replicated_volumes(spec, at)?;
         self.check_service_size(spec, at)?;
@@ -104,6 +105,7 @@ impl Fleet {
         check(spec)?;
         self.check_ports(spec)?;
         self.check_ownership(spec, at)?;
+        self.check_not_restoring(spec)?;
         let spec = spec.clone().replacing(&service.current.spec);
         if spec != *service.current.spec {
             // A standby runs no ramps, and must accept what the primary has.

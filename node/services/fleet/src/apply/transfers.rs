@@ -213,10 +213,24 @@ impl Fleet {
         let mut volume = self.idle_or_new_volume(name, at)?;
         volume.check_has_files().or_else(conflict)?;
         self.check_room(&volume, 1, at)?;
+
+        // An earlier attempt at a restore may have chosen a worker that has died since.
+        let is_restored = volume
+            .stack
+            .as_ref()
+            .is_some_and(|it| self.is_restoring(it));
+        if is_restored && volume.copy.is_none() {
+            let workers = &self.view.workers;
+            volume
+                .worker
+                .take_if(|id| workers.get(id).is_none_or(Worker::is_gone));
+        }
+
         let home = volume.worker.and_then(|id| self.view.workers.get(&id));
         if let Some(Worker { name: home, .. }) = home.filter(|home| !self.is_ready(home.id)) {
             return conflict(format!(
-                "volume {name} is on {home}, which is down: start it; if its machine is lost, run `node rm --force {home}`"
+                "volume {name} is on {home}, which is down: start it; if its machine is lost, run \
+                 `node rm --force {home}`"
             ));
         }
         let has_files = match self.view.replica_set(&volume) {

@@ -93,6 +93,14 @@ struct Driver<'a> {
 
 impl Driver<'_> {
     fn next_steps(&mut self, name: &str, stack: &Stack, progress: &Progress) -> Vec<Step> {
+        if progress.awaits_point {
+            let is_late = self.has_passed(progress.timeout_ms, progress.since_ms);
+            return Vec::from_iter(is_late.then(|| Step::Fail {
+                service: None,
+                reason: "it has taken longer than the release timeout".to_owned(),
+            }));
+        }
+
         let mut steps = Vec::new();
         let mut working = Vec::new();
         let mut is_suspended = false;

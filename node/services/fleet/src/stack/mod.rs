@@ -8,23 +8,29 @@
 //! by one entry. From then on, the leader asks [`driver`] for the next steps, and each step is an
 //! entry too. So a release needs neither its client nor one particular leader. `apply::releases`
 //! has the effects of these entries, and `apply::history` what is kept afterwards.
+//! [`recovery`] has restore points and restores.
 
 pub mod driver;
 mod effects;
 mod mounts;
 pub mod plan;
+pub mod recovery;
 
 use crate::Fleet;
 use base::types::ServiceId;
+use recovery::Recovery;
 use scheduler::model::Service;
 use serde::{Deserialize, Serialize};
-use service::Spec;
 use service::release::{ReleaseInfo, ReleaseOrigin, ReleaseService, ReleaseStatus};
+use service::{Spec, is_default};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The record of a stack. The services of its releases are in [`Fleet::releases`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Stack {
+    /// The index of the entry that created it. A later stack with the same name has another one.
+    #[serde(default)]
+    pub id: u64,
     /// Oldest first. Only the newest one can be in progress.
     pub history: Vec<ReleaseInfo>,
     /// The size of each of these releases as JSON, bytes.
@@ -40,6 +46,8 @@ pub struct Stack {
     pub ran_on_volume: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub recovery: Recovery,
 }
 
 /// What is left to do for the newest release, or for its rollback.
@@ -58,6 +66,9 @@ pub struct Progress {
     /// Whether a rollout waits on purpose: for an operator, a canary or a ramp. That has no
     /// timeout.
     pub is_suspended: bool,
+    /// Whether no step is taken until a restore point is stored.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub awaits_point: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +99,12 @@ pub struct Submission {
     pub adopted_volumes: Vec<String>,
     pub timeout_ms: u64,
     pub no_rollback: bool,
+    /// Whether a restore point is taken before the first step.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub needs_point: bool,
+    /// For a restore: the id of its point.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub point: Option<u64>,
     /// The number of the newest release that the plan has seen, or zero.
     pub after: u64,
     /// The id and version of each service that the plan leaves alone.

@@ -151,6 +151,37 @@ pub fn rollback(fleet: &Fleet, stack: &str, to: Option<u64>) -> Result<Plan, Ref
     Ok(planner.finish())
 }
 
+/// Plans the release that follows the restore of `point`, which has these `services`.
+///
+/// No job runs, because the data already has its work. A job that differs from that of the point is
+/// removed: its work is undone, so the next `apply` must run it again.
+pub fn restore(fleet: &Fleet, stack: &str, point: u64, services: &[ReleaseService]) -> Plan {
+    let mut planner = Planner::new(fleet, stack, ReleaseOrigin::Restore);
+    planner.submission.point = Some(point);
+    planner.submission.no_rollback = true;
+
+    let jobs = services.iter().filter(|service| service.is_job);
+    let jobs = BTreeSet::from_iter(jobs.map(ReleaseService::name));
+    for service in services {
+        if !service.is_job {
+            let mut service = service.clone();
+            let links = &mut service.dependencies;
+            links.retain(|link| !jobs.contains(link.service.as_str()));
+            planner.add(service);
+        } else if let Some(job) = fleet.stack_service(stack, service.name())
+            && job.current.spec.has_same_definition(&service.spec)
+            && has_completed(fleet, job)
+        {
+            planner.keep(job, "this job does not run again");
+        }
+    }
+
+    for old in planner.others() {
+        planner.remove(old);
+    }
+    planner.finish()
+}
+
 /// What the release `number` has changed, compared with the last one before it that succeeded.
 pub fn changes_of(fleet: &Fleet, stack: &str, number: u64) -> Vec<ServiceChange> {
     let history = fleet.stacks.get(stack).map_or(&[][..], |it| &it.history);

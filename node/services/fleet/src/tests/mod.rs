@@ -8,6 +8,7 @@ mod boundaries;
 mod cluster;
 mod plan;
 mod reconnect;
+mod recovery;
 mod releases;
 mod replicas;
 mod runs;

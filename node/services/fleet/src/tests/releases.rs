@@ -22,7 +22,7 @@ const KEEP_ORPHANS: ApplyOptions<'static> = ApplyOptions {
 };
 
 /// A service as a Compose file defines it. Its image is `NAME:TAG`.
-fn service(name: &str, tag: u32, behavior: &str) -> ReleaseService {
+pub(super) fn service(name: &str, tag: u32, behavior: &str) -> ReleaseService {
     let mut spec = spec(&format!("shop-{name}"), 1);
     spec.stack = Some("shop".to_owned());
     spec.image = Some(format!("{name}:{tag}"));
@@ -34,12 +34,12 @@ fn service(name: &str, tag: u32, behavior: &str) -> ReleaseService {
     ReleaseService::new(spec)
 }
 
-fn database(name: &str, tag: u32, behavior: &str) -> ReleaseService {
+pub(super) fn database(name: &str, tag: u32, behavior: &str) -> ReleaseService {
     ReleaseService::new(with_volume(service(name, tag, behavior).spec, "shop-data"))
 }
 
 /// `web` waits for the migration, and `worker` for nothing.
-fn application(tag: u32, migration: &str) -> Vec<ReleaseService> {
+pub(super) fn application(tag: u32, migration: &str) -> Vec<ReleaseService> {
     let mut migrate = service("migrate", tag, migration);
     migrate.spec.restart.condition = RestartCondition::Never;
 
@@ -66,35 +66,35 @@ fn web_and_database(tag: u32, behavior: &str) -> Vec<ReleaseService> {
 }
 
 impl TestFleet {
-    fn shop() -> Self {
+    pub(super) fn shop() -> Self {
         TestFleet::with_workers(&["a", "b"])
     }
 
-    fn stack(&self) -> &Stack {
+    pub(super) fn stack(&self) -> &Stack {
         &self.cluster.fleet.stacks["shop"]
     }
 
-    fn plan_apply(&self, services: Vec<ReleaseService>) -> Plan {
+    pub(super) fn plan_apply(&self, services: Vec<ReleaseService>) -> Plan {
         plan::apply(&self.cluster.fleet, "shop", services, KEEP_ORPHANS).unwrap()
     }
 
-    fn submit(&mut self, plan: Plan) {
+    pub(super) fn submit(&mut self, plan: Plan) {
         let submission = Box::new(plan.submission);
         self.apply_ok(Command::ReleaseSubmit { submission });
     }
 
-    fn release(&mut self, services: Vec<ReleaseService>) -> ReleaseInfo {
+    pub(super) fn release(&mut self, services: Vec<ReleaseService>) -> ReleaseInfo {
         self.submit(self.plan_apply(services));
         self.settle()
     }
 
-    fn roll_back_to(&mut self, to: Option<u64>) -> ReleaseInfo {
+    pub(super) fn roll_back_to(&mut self, to: Option<u64>) -> ReleaseInfo {
         self.submit(plan::rollback(&self.cluster.fleet, "shop", to).unwrap());
         self.settle()
     }
 
     /// Runs the cluster for ten minutes. Returns the newest release.
-    fn settle(&mut self) -> ReleaseInfo {
+    pub(super) fn settle(&mut self) -> ReleaseInfo {
         for round in 0..40 {
             self.now_ms += if round < 20 { 1_000 } else { 30_000 };
             self.run_round();
@@ -144,7 +144,7 @@ impl TestFleet {
     }
 
     /// The images of the tasks that run.
-    fn images(&self) -> String {
+    pub(super) fn images(&self) -> String {
         let fleet = &self.cluster.fleet;
         let running = fleet.view.tasks.values().filter(|task| task.is_available());
         let specs = running.map(|task| &fleet.specs[&(task.service, task.version)]);

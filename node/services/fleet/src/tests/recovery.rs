@@ -1,0 +1,208 @@
+//! The entries of restore points and restores, with a leader that stores nothing.
+
+use super::TestFleet;
+use super::releases::{application, database, service};
+use crate::Command;
+use crate::stack::plan;
+use crate::stack::recovery::{RecoveryChange, RecoveryStep};
+use cluster_types::backup_schedule::BackupSchedule;
+use service::release::{ReleaseService, ReleaseStatus, StackAction};
+use service::restore::{RestoreScope, RestoreStatus};
+
+fn recovery(change: RecoveryChange) -> Command {
+    Command::StackRecovery {
+        name: "shop".to_owned(),
+        change: Box::new(change),
+    }
+}
+
+fn step(attempt: u64, step: RecoveryStep) -> Command {
+    recovery(RecoveryChange::Step {
+        attempt,
+        step,
+        now_ms: 0,
+    })
+}
+
+fn control(action: StackAction) -> Command {
+    let name = "shop".to_owned();
+    Command::StackControl { name, action }
+}
+
+fn with_database(tag: u32) -> Vec<ReleaseService> {
+    let mut services = application(tag, "complete");
+    services.push(database("db", 1, "serve"));
+    services
+}
+
+impl TestFleet {
+    fn deployed() -> Self {
+        let mut test = TestFleet::shop();
+        assert_eq!(test.release(with_database(1)).failure, None);
+        test
+    }
+
+    fn submit_with_point(&mut self, services: Vec<ReleaseService>) {
+        let mut plan = self.plan_apply(services);
+        let fleet = &self.cluster.fleet;
+        plan.submission.needs_point = fleet.needs_point(&plan.submission, &plan.changes);
+        self.submit(plan);
+    }
+
+    fn begin_attempt(&mut self) -> u64 {
+        self.apply_ok(recovery(RecoveryChange::Begin { term: self.term }));
+        self.stack().recovery.attempt.unwrap().id
+    }
+
+    fn fail_attempts(&mut self, count: u32) {
+        for _ in 0..count {
+            let attempt = self.begin_attempt();
+            self.apply_ok(step(attempt, RecoveryStep::Fail("no storage".to_owned())));
+        }
+    }
+
+    fn submit_restore(&mut self, scope: RestoreScope) {
+        self.apply_ok(recovery(RecoveryChange::Submit {
+            point: 1,
+            stack_id: 1,
+            scope,
+            user: None,
+            skips_point: false,
+        }));
+        self.settle();
+    }
+
+    fn begin_writing(&mut self) -> u64 {
+        let attempt = self.begin_attempt();
+        let saved = RecoveryStep::Saved {
+            has_point: true,
+            volumes: Vec::new(),
+        };
+        self.apply_ok(step(attempt, saved));
+        attempt
+    }
+
+    fn restore_status(&self) -> RestoreStatus {
+        self.stack().recovery.restore.as_ref().unwrap().info.status
+    }
+}
+
+#[test]
+fn a_release_that_runs_a_job_waits_for_a_point_that_has_begun_after_it() {
+    let mut test = TestFleet::deployed();
+    let earlier = test.begin_attempt();
+    test.submit_with_point(with_database(2));
+    test.refused(step(earlier, RecoveryStep::Stored), "later attempt");
+    assert_eq!(test.settle().status, ReleaseStatus::Deploying);
+    assert_eq!(test.images(), "db:1 web:1 worker:1");
+
+    let attempt = test.begin_attempt();
+    test.apply_ok(step(attempt, RecoveryStep::Stored));
+    assert_eq!(test.settle().point, Some(attempt));
+    assert_eq!(test.images(), "db:1 web:2 worker:2");
+}
+
+#[test]
+fn a_release_without_data_and_a_rollback_wait_for_no_point() {
+    let mut test = TestFleet::deployed();
+    let mut services = with_database(1);
+    services[0] = service("worker", 2, "serve");
+    test.submit_with_point(services);
+    assert_eq!(test.settle().status, ReleaseStatus::Succeeded);
+
+    test.submit_with_point(with_database(3));
+    assert_eq!(test.roll_back_to(Some(1)).status, ReleaseStatus::Succeeded);
+}
+
+#[test]
+fn a_release_whose_point_fails_changes_nothing() {
+    let mut test = TestFleet::deployed();
+    test.submit_with_point(with_database(2));
+    test.fail_attempts(4);
+
+    let reason = test.settle().failure.unwrap().reason;
+    assert!(reason.contains("--no-restore-point") && reason.contains("no storage"));
+    assert_eq!(test.images(), "db:1 web:1 worker:1");
+}
+
+#[test]
+fn a_restore_returns_to_the_release_of_its_point_and_runs_no_job() {
+    let mut test = TestFleet::deployed();
+    let services = test.cluster.fleet.services_for_point("shop");
+    test.release(with_database(2));
+
+    test.submit_restore(RestoreScope::Stack);
+    assert_eq!(test.images(), "");
+    let attempt = test.begin_writing();
+    let release = plan::restore(&test.cluster.fleet, "shop", 1, &services).submission;
+    test.apply_ok(step(attempt, RecoveryStep::Finish(Some(Box::new(release)))));
+
+    assert_eq!(test.settle().status, ReleaseStatus::Succeeded);
+    assert_eq!(test.images(), "db:1 web:1 worker:1");
+    assert!(test.cluster.fleet.service("shop-migrate").is_none());
+    assert!(!test.cluster.fleet.is_current_attempt(attempt));
+}
+
+#[test]
+fn a_restore_whose_point_of_the_present_fails_starts_its_tasks_again() {
+    let mut test = TestFleet::deployed();
+    test.submit_restore(RestoreScope::Volume("shop-data".to_owned()));
+    assert_eq!(test.images(), "web:1 worker:1");
+
+    test.fail_attempts(4);
+    test.settle();
+    assert_eq!(test.restore_status(), RestoreStatus::Failed);
+    assert_eq!(test.images(), "db:1 web:1 worker:1");
+}
+
+#[test]
+fn no_task_starts_on_a_mixture_until_an_operator_accepts_it() {
+    let mut test = TestFleet::deployed();
+    test.submit_restore(RestoreScope::Stack);
+    let deposed = test.begin_writing();
+    test.fail_attempts(10);
+    test.refused(step(deposed, RecoveryStep::Finish(None)), "later attempt");
+    test.refused(control(StackAction::Start), "is being restored");
+
+    test.apply_ok(recovery(RecoveryChange::Abort));
+    assert_eq!(test.restore_status(), RestoreStatus::Aborted);
+    let submission = Box::new(test.plan_apply(with_database(2)).submission);
+    test.refused(Command::ReleaseSubmit { submission }, "partly restored");
+    let spec = database("guest", 1, "serve").spec;
+    test.refused(Command::ServiceCreate { spec }, "partly restored");
+
+    test.apply_ok(control(StackAction::Start));
+    test.settle();
+    assert_eq!(test.images(), "db:1 web:1 worker:1");
+}
+
+#[test]
+fn a_restore_on_a_mixture_keeps_the_way_back_to_before_both() {
+    let mut test = TestFleet::deployed();
+    test.submit_restore(RestoreScope::Stack);
+    let undo_point = test.begin_writing();
+    test.submit_restore(RestoreScope::Stack);
+
+    let restore = test.stack().restore().unwrap();
+    assert!(restore.skips_point);
+    assert_eq!(restore.info.undo_point, Some(undo_point));
+}
+
+#[test]
+fn a_stack_with_a_local_volume_gets_a_point_each_hour() {
+    let mut test = TestFleet::deployed();
+    let schedule = BackupSchedule {
+        point_interval_ms: Some(300_000),
+        ..BackupSchedule::default()
+    };
+    let is_due = |test: &TestFleet, now_ms| {
+        let fleet = &test.cluster.fleet;
+        fleet.is_recovery_due("shop", Some(&schedule), now_ms)
+    };
+    assert!(is_due(&test, 0));
+
+    let attempt = test.begin_attempt();
+    test.apply_ok(step(attempt, RecoveryStep::Stored));
+    assert!(!is_due(&test, 3_599_000));
+    assert!(is_due(&test, 3_600_000));
+}
