@@ -21,12 +21,14 @@ pub mod last_seen;
 mod members;
 pub mod memory;
 mod namespaces;
+pub mod points;
 pub mod publisher;
 mod refusal;
 pub mod repair;
 mod restart;
 pub mod security;
 pub mod site;
+mod status;
 mod status_metrics;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -36,21 +38,17 @@ pub use namespaces::NamespaceStatus;
 pub use refusal::refusal;
 pub use security::authentication::CheckedState;
 pub use security::put_secret::check_secret;
+pub use status::{Condition, LeaseStatus, MemberStatus, Status, manager_addresses};
 
 use crate::backup::SnapshotReader;
 use crate::last_seen::LastSeen;
 use crate::publisher::Subscriber;
 use crate::security::vault::Vault;
 use access::AuthMode;
-use base::error::{Code, Error, Leader};
-use base::feature_level::Release;
-use base::member::Member;
+use base::error::{Code, Error};
 use base::records::JsonCommand;
 use base::sync::lock;
-use base::types::Consistency;
-use base::types::{
-    ClusterId, ClusterOrigin, Incarnation, Index, LeaseId, NodeId, Revision, Role, Term,
-};
+use base::types::{Consistency, Index, LeaseId, NodeId, Revision};
 use identity::{Peer, Subject, TrustBundle};
 use kv::command::{Get, GetDone, Txn, TxnDone};
 use kv::site::{Feed, FeedQuery};
@@ -76,171 +74,6 @@ pub struct ReadFreshness {
     /// Upper bound of the response's age, milliseconds; none for linearizable reads and if unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub age_ms: Option<u64>,
-}
-
-/// A member and its replication progress.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct MemberStatus {
-    #[serde(flatten)]
-    pub member: Member,
-    /// Role as far as known: leader, follower (a voter) or learner.
-    pub role: Role,
-    /// Last entry that the member is known to have; only the leader knows it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub match_index: Option<Index>,
-    /// Entries that the member lacks of the leader's log; only the leader knows it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub replication_lag: Option<u64>,
-    /// True if the leader has received messages from the member recently; only the leader knows it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub active: Option<bool>,
-    /// The member's program; none while this node is not connected to it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub release: Option<Release>,
-    /// Why this node cannot connect to the member although it reaches it, such as a certificate
-    /// that is not accepted.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub refusal: Option<String>,
-}
-
-/// A lease, as far as this node knows.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeaseStatus {
-    pub id: LeaseId,
-    /// Time to live that was granted, milliseconds.
-    pub ttl_ms: u64,
-    /// Time until it expires, milliseconds, if it is not renewed. The whole time to live in a
-    /// list of leases, and if the leader does not answer.
-    pub remaining_ms: u64,
-    /// Its keys, if a single lease was requested.
-    pub keys: Vec<bytes::Bytes>,
-}
-
-/// Whether the node can serve requests.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[serde(tag = "state", rename_all = "snake_case")]
-pub enum Condition {
-    /// Opens its data, or waits for the other founding members.
-    Starting { waiting_for: String },
-    /// Takes part in the cluster.
-    Running,
-    /// Its durable state is lost or corrupt. It does not vote, and waits to be admitted as a
-    /// learner.
-    Rejoining { reason: String },
-    /// It bootstrapped a cluster on its own, although an older cluster has it as a member. It
-    /// refuses writes.
-    Contested {
-        /// The cause and what to do.
-        reason: String,
-    },
-    /// Removed from the cluster.
-    Removed,
-    /// Stopped serving: its disk failed or an invariant broke.
-    Poisoned { reason: String },
-    /// Shuts down gracefully.
-    Stopping,
-}
-
-/// Status of a node, published whenever it changes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Status {
-    pub cluster_id: ClusterId,
-    /// None until known.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub created: Option<ClusterOrigin>,
-    pub id: NodeId,
-    pub name: String,
-    pub incarnation: Incarnation,
-    pub condition: Condition,
-    pub role: Role,
-    pub term: Term,
-    /// Current leader; zero if unknown.
-    pub leader: NodeId,
-    pub commit_index: Index,
-    pub applied_index: Index,
-    pub last_index: Index,
-    pub first_index: Index,
-    pub revision: Revision,
-    /// History below this revision is compacted.
-    pub compacted_revision: Revision,
-    /// The first revision that can be watched.
-    #[serde(skip)]
-    pub history_from: Revision,
-    /// The keys of built-in services, in the order of their prefixes. Up to a second old.
-    #[serde(skip)]
-    pub namespaces: Arc<Vec<NamespaceStatus>>,
-    /// Number of keys in the applied state.
-    pub key_count: u64,
-    /// True if keys cannot be written: during an import, or while another site is the primary.
-    #[serde(skip)]
-    pub is_passive: bool,
-    /// Feature level in the applied state.
-    pub feature_level: u32,
-    /// Size of the applied state on disk, bytes.
-    pub store_bytes: u64,
-    /// Members in the applied state.
-    pub members: Vec<MemberStatus>,
-    /// True while writes are refused because the disk is nearly full.
-    pub read_only: bool,
-    /// True while a write to a log, or to the store, has not ended for some seconds.
-    pub is_disk_stalled: bool,
-    /// True while this node has heard a leader for some seconds without a connection to it.
-    pub cannot_call_leader: bool,
-    /// Why the last snapshot could not be written or fetched from the leader; none if all is well.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub no_snapshot: Option<String>,
-    /// Why this node has lost the log of its partitions; all its replicas are closed then.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub partitions_lost: Option<String>,
-    /// Why an older cluster may have this node as a member, if the callers that suggest it have
-    /// proven nothing. Unlike [`Condition::Contested`], this stops no writes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub older_cluster: Option<String>,
-    /// Elections since the start of this node.
-    pub elections: u64,
-    /// Digest of the state at `applied_index`, hex.
-    pub state_hash: String,
-}
-
-impl Status {
-    pub fn member(&self, id: NodeId) -> Option<&MemberStatus> {
-        self.members.iter().find(|member| member.member.id == id.0)
-    }
-
-    /// The leader with its addresses, if known.
-    pub fn leader_info(&self) -> Option<Leader> {
-        let known = self.member(self.leader)?;
-        Some(Leader {
-            id: self.leader,
-            name: known.member.name.clone(),
-            http: known.member.http.clone(),
-        })
-    }
-
-    /// Whether `node` is this manager, or one to which it is connected.
-    pub fn is_connected(&self, node: NodeId) -> bool {
-        let member = self.member(node);
-        node == self.id || member.is_some_and(|member| member.release.is_some())
-    }
-
-    /// The error for requests to a manager that was removed from the cluster; none for a member.
-    pub fn removed_error(&self) -> Option<Error> {
-        if self.condition != Condition::Removed {
-            return None;
-        }
-        let others = self.members.iter().map(|member| &member.member);
-        let others = others.filter(|member| member.id != self.id.0);
-        let others: Vec<&str> = others.map(|member| member.http.as_str()).collect();
-        let message = format!("manager {} was removed from the cluster", self.name);
-        let hint = format!("stop it, and use the other managers: {}", others.join(", "));
-        Some(Error::new(Code::NoLeader, message).hint(hint))
-    }
-}
-
-/// The HTTP addresses of all managers.
-pub fn manager_addresses(status: &Status) -> Vec<String> {
-    let members = status.members.iter();
-    members.map(|member| member.member.http.clone()).collect()
 }
 
 /// Receives the reply to a call. Called exactly once.
@@ -359,10 +192,14 @@ pub struct Handle {
     user: Arc<str>,
     /// See [`Command::grants`].
     grants: bytes::Bytes,
+    /// See [`Command::fence`].
+    fence: u64,
     /// Reads snapshot files for backups; none in tests without a node.
     snapshots: Option<SnapshotReader>,
     /// None on a node that runs no scheduled backups.
     storage_checker: Arc<Mutex<Option<backup::StorageChecker>>>,
+    /// None on such a node, too.
+    point_reader: Arc<Mutex<Option<Arc<dyn points::PointReader>>>>,
     clock: Clock,
     /// Timeout of requests that set none.
     timeout: Duration,
@@ -397,8 +234,10 @@ impl Handle {
             tls: None,
             user: Arc::from(""),
             grants: bytes::Bytes::new(),
+            fence: 0,
             snapshots: None,
             storage_checker: Arc::default(),
+            point_reader: Arc::default(),
             clock,
             timeout,
             metrics,
@@ -448,6 +287,14 @@ impl Handle {
         let json = serde_json::to_vec(grants).expect("grants are a list of strings");
         Handle {
             grants: json.into(),
+            ..self
+        }
+    }
+
+    /// The state machine refuses the commands of this handle once `attempt` has ended.
+    pub fn fenced_by(self, attempt: u64) -> Self {
+        Handle {
+            fence: attempt,
             ..self
         }
     }
@@ -602,6 +449,7 @@ impl Handle {
             op: Some(op),
             user: self.user.to_string(),
             grants: self.grants.clone(),
+            fence: self.fence,
             ..Command::default()
         };
         let mut outcome = self.propose(command, timeout).await?;

@@ -98,6 +98,7 @@ async fn take(call: &Call) -> Result<Manifest, Status> {
         storage_key: 0,
         left_out: Default::default(),
         topics: None,
+        point: None,
         volumes: Vec::new(),
     })
 }

@@ -45,6 +45,7 @@ use crate::errors::response_error;
 use api_types::operation::{Class, Response as _};
 use api_types::operations::Id;
 use api_types::params::{SEQ, SESSION, TIMEOUT_MS};
+use api_types::stacks::FENCE_HEADER;
 use api_types::{Call, CallParts, Idempotency, Operation};
 use base::config::TokenText;
 use base::error::{Code, Error, Leader};
@@ -93,6 +94,8 @@ pub struct Options {
     pub sessions: bool,
     /// Sent with each request, for clusters that require permissions.
     pub api_key: Option<TokenText>,
+    /// Sent with each request by a manager that restores a stack: see [`FENCE_HEADER`].
+    pub fence: Option<u64>,
     /// The cluster's certificate authority. With it, all connections use TLS, and managers must
     /// prove that they belong to the cluster.
     pub authority: Option<Fingerprint>,
@@ -122,6 +125,7 @@ impl Default for Options {
             retry: Retry::default(),
             sessions: true,
             api_key: None,
+            fence: None,
             authority: None,
             certificate: None,
             follow_leader: true,
@@ -313,6 +317,9 @@ impl Client {
         let mut built = crate::request::build(endpoint, parts, key)?;
         let headers = built.headers_mut();
         headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
+        if let Some(attempt) = self.0.options.fence {
+            headers.insert(FENCE_HEADER, HeaderValue::from(attempt));
+        }
         if let Some((session, seq)) = request.session {
             headers.insert(SESSION.info.name, HeaderValue::from(session.0));
             headers.insert(SEQ.info.name, HeaderValue::from(seq));

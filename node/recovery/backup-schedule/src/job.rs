@@ -14,8 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 
-/// A job counts until its thread has let go of it, also if nobody waits for it any more.
-const JOBS_MAX: usize = 8;
 /// Shorter than the longest lifetime of an admin key, because clocks differ.
 const KEY_LIFETIME_MS: u64 = 22 * 3_600_000;
 
@@ -35,11 +33,12 @@ pub(crate) struct Job {
 }
 
 impl Jobs {
-    pub(crate) fn new(setup: Setup, open: StorageOpener) -> Self {
+    /// A job counts until its thread has let go of it, also if nobody waits for it any more.
+    pub(crate) fn new(setup: Setup, open: StorageOpener, count_max: usize) -> Self {
         Jobs {
             setup,
             open,
-            permits: Arc::new(Semaphore::new(JOBS_MAX)),
+            permits: Arc::new(Semaphore::new(count_max)),
         }
     }
 
@@ -85,7 +84,15 @@ impl Jobs {
 impl Job {
     /// A client of the cluster, with an admin key that this manager signs.
     pub(crate) async fn connect(&self) -> Result<Remote, String> {
-        let mut options = client::Options::default();
+        self.connect_fenced(None).await
+    }
+
+    /// The same, but its writes are refused after the attempt `fence` has ended.
+    pub(crate) async fn connect_fenced(&self, fence: Option<u64>) -> Result<Remote, String> {
+        let mut options = client::Options {
+            fence,
+            ..client::Options::default()
+        };
         if self.handle.auth_mode() != AuthMode::Off {
             let vault = self.handle.vault().map_err(|error| error.message)?;
             let issuer = Issuer::new(&self.handle, vault.clone());

@@ -6,11 +6,13 @@
 //! concurrent backup, which [`operator::backups::create`] tolerates.
 //!
 //! Reading order: [`start`]; `job`, the thread and the client of one piece of work; `run`, a
-//! backup; `storage`, the check that all managers have the same storage.
+//! backup; `storage`, the check that all managers have the same storage; `points`, the
+//! restore points of stacks.
 //!
 //! Not here: when a backup is due ([`cluster_types::backup_schedule`]).
 
 mod job;
+mod points;
 mod run;
 mod storage;
 
@@ -31,6 +33,8 @@ use telemetry::Metrics;
 
 /// How often a manager with a schedule looks at it.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Backups and checks of the storage at the same time, and as many requests that read points.
+const JOBS_MAX: usize = 8;
 const END_TRIES: u32 = 5;
 
 /// Opens a location with the given variables. It must not create a missing directory: that may be
@@ -52,7 +56,12 @@ pub struct Setup {
 
 /// From now on, the manager checks storages, and runs the schedule while it leads.
 pub fn start(setup: Setup, open: StorageOpener, handle: Handle, tasks: &TaskGroup) {
-    let jobs = Jobs::new(setup, open);
+    let new_jobs = |count_max| Jobs::new(setup.clone(), Arc::clone(&open), count_max);
+    handle.set_point_reader(Arc::new(points::reader::Reader(new_jobs(JOBS_MAX))));
+    let attempts = new_jobs(points::ATTEMPTS_MAX);
+    tasks.spawn(points::follow_stacks(attempts, handle.clone()));
+
+    let jobs = new_jobs(JOBS_MAX);
     let checking = jobs.clone();
     handle.set_storage_checker(Arc::new(move |handle, check| {
         Box::pin(storage::check(checking.clone(), handle, check))

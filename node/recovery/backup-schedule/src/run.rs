@@ -6,7 +6,7 @@ use cluster_types::backup_schedule::{BackupReport, BackupSchedule, CREDENTIALS_S
 use manager_api::Handle;
 use operator::backups::topics::TopicChoice;
 use operator::backups::volumes::VolumeChoice;
-use operator::backups::{self, Options, Repository};
+use operator::backups::{self, Options, Repository, prune};
 use state::ClusterState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ pub(crate) async fn remove_temp_dir(setup: &Setup) {
     drop(io_thread.run(move || std::fs::remove_dir_all(dir)).await);
 }
 
-async fn open_credentials(
+pub(crate) async fn open_credentials(
     handle: &Handle,
     cluster: Arc<ClusterState>,
 ) -> Result<BTreeMap<String, String>, String> {
@@ -88,6 +88,21 @@ async fn create(
 
     let mut report = backups::report(&created);
     report.error = report.error.or(not_shared);
+    if let Some(retention) = options
+        .retention
+        .filter(|_| created.is_ok() && report.not_pruned.is_none())
+    {
+        // A restore needs its point, however old that is.
+        let is_restoring = |stack: &str| job.handle.cluster().fleet.is_restoring(stack);
+        let pruned = Box::pin(prune::prune_points(
+            &repository,
+            retention,
+            false,
+            is_restoring,
+        ))
+        .await;
+        report.not_pruned = pruned.err().map(prune::not_pruned);
+    }
     Ok(report)
 }
 

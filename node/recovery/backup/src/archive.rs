@@ -85,7 +85,53 @@ pub async fn manifests_of(storage: &Storage, cluster: ClusterId) -> Result<Vec<M
     Ok(all.filter(|manifest| manifest.cluster == cluster).collect())
 }
 
-async fn read_manifest(storage: &Storage, object: &Object) -> Result<Manifest, Error> {
+/// As [`manifests_of`], but newest first, and only up to the first one for which `is_last` holds. A
+/// storage has hundreds of manifests, and a new backup builds on few of them.
+pub async fn newest_manifests(
+    storage: &Storage,
+    cluster: ClusterId,
+    mut is_last: impl FnMut(&Manifest) -> bool,
+) -> Result<Vec<Manifest>, Error> {
+    let mut manifests = Vec::new();
+    for object in objects_of(storage, cluster).await?.iter().rev() {
+        if let Ok(manifest) = read_manifest(storage, object).await {
+            let is_enough = is_last(&manifest);
+            manifests.push(manifest);
+            if is_enough {
+                break;
+            }
+        }
+    }
+    Ok(manifests)
+}
+
+/// The newest usable backup of a cluster for which `is_wanted` holds.
+pub async fn find_newest(
+    storage: &Storage,
+    cluster: ClusterId,
+    is_wanted: impl Fn(&Manifest) -> bool,
+) -> Result<Option<Manifest>, Error> {
+    let mut manifests = newest_manifests(storage, cluster, &is_wanted).await?;
+    Ok(manifests.pop().filter(is_wanted))
+}
+
+/// The objects of a cluster's backups that were not withdrawn, oldest first.
+pub(crate) async fn objects_of(
+    storage: &Storage,
+    cluster: ClusterId,
+) -> Result<Vec<Object>, Error> {
+    let mut objects = storage.list().await?;
+    let names = BTreeSet::from_iter(objects.iter().map(|object| object.name.clone()));
+
+    objects.retain(|object| {
+        parse_name(&object.name).is_some_and(|position| position.cluster == cluster)
+            && !names.contains(&withdrawal_marker(&object.name))
+    });
+    objects.sort_by_key(|object| parse_name(&object.name));
+    Ok(objects)
+}
+
+pub(crate) async fn read_manifest(storage: &Storage, object: &Object) -> Result<Manifest, Error> {
     let damaged = |why: String| Error::Corrupt {
         name: object.name.clone(),
         why,

@@ -11,6 +11,7 @@
 //! [`records`], those after a backup; [`volumes`]; [`images`] and their [`tar_objects`];
 //! [`encryption`] of all these objects, and its [`keys`]; [`retention`], which backups stay;
 //! [`prune`], removing the others; [`removal`], of objects that backups share; [`usage`], sizes;
+//! [`points`], the restore points of stacks;
 //! [`seed`], its keys for a standby site; [`fetched`], what a restore starts from;
 //! [`restored`], what it has made.
 //!
@@ -25,6 +26,7 @@ pub mod images;
 pub mod keys;
 pub mod log;
 pub mod manifest;
+pub mod points;
 pub mod private_dir;
 pub mod prune;
 pub mod records;

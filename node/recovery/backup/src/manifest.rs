@@ -8,6 +8,7 @@
 //! Numbers are little-endian.
 
 use super::images::Images;
+use super::points::Point;
 use super::topics::Topics;
 use super::volumes::StoredVolume;
 use base::format_version::refusal;
@@ -25,7 +26,7 @@ pub const FOOTER_BYTES: usize = 16;
 pub const MANIFEST_BYTES_MAX: usize = 16 << 20;
 
 /// Describes a backup. Unknown fields are ignored.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// The cluster that made the backup.
     pub cluster: ClusterId,
@@ -74,6 +75,9 @@ pub struct Manifest {
     pub volumes: Vec<StoredVolume>,
     #[serde(default, skip_serializing_if = "Images::is_empty")]
     pub images: Images,
+    /// Present in the restore point of a stack, which has no snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub point: Option<Point>,
 }
 
 /// What the name of a backup says. Newer backups of a cluster are greater.
@@ -108,6 +112,7 @@ impl Manifest {
         for stored in &self.volumes {
             needed.extend(stored.object_names(&name));
         }
+        needed.extend(self.point.iter().flat_map(Point::object_names));
         needed
     }
 
@@ -144,12 +149,15 @@ impl Manifest {
     }
 
     pub fn position(&self) -> Position {
+        let has_objects = self.topics.is_some()
+            || !self.volumes.is_empty()
+            || !self.images.is_empty()
+            || self.point.is_some();
         Position {
             cluster: self.cluster,
             index: self.index,
             term: self.term,
-            time_ms: (self.topics.is_some() || !self.volumes.is_empty() || !self.images.is_empty())
-                .then_some(self.time_ms),
+            time_ms: has_objects.then_some(self.time_ms),
         }
     }
 

@@ -10,6 +10,7 @@ use super::{Error, log, records};
 use base::types::{ClusterId, Index};
 use cluster_types::retention::{DAY_MS, HOUR_MS, Retention};
 use rt::storage::Storage;
+use service::restore::PointReason;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Suffix of the objects with which managers test a storage. The name has a time before it.
@@ -208,6 +209,13 @@ fn point(backup: &Manifest) -> Point {
         let stored = topics.partitions.iter();
         has.extend(stored.map(|partition| format!("topic {}", partition.topic)));
         lacks.extend(topics.left_out.iter().map(|name| format!("topic {name}")));
+    }
+
+    // Hourly thinning must not take the way back from a release or a restore.
+    if let Some(point) = &backup.point
+        && point.reason != PointReason::Periodic
+    {
+        has.insert(format!("point {}", backup.index));
     }
 
     Point {

@@ -179,6 +179,7 @@ fn snapshot_file(
         seal_for(public, data.bytes(), context, &mut rng).unwrap()
     };
     let manifest = Manifest {
+        point: None,
         cluster: ClusterId(cluster),
         index: Index(index),
         term: Term(2),

@@ -1,6 +1,7 @@
 //! How much space backups take.
 
 use super::archive::ListedBackup;
+use super::points::Point;
 use super::{Error, Manifest};
 use base::types::ClusterId;
 use cluster_types::retention::DAY_MS;
@@ -26,8 +27,10 @@ impl Usage {
     ) -> Result<Self, Error> {
         let since_ms = now_ms.saturating_sub(DAY_MS);
         let mut usage = Usage::default();
-        for object in storage.list_under(VOLUMES_DIR).await? {
-            usage.add(object.bytes, object.modified_ms > since_ms);
+        for dir in [VOLUMES_DIR, super::points::DIR] {
+            for object in storage.list_under(dir).await? {
+                usage.add(object.bytes, object.modified_ms > since_ms);
+            }
         }
 
         // A top-level object has no time, but the backups tell when its entry was written.
@@ -61,7 +64,8 @@ pub fn added_bytes(backup: &Manifest, object_bytes: u64) -> u64 {
 
     let name = backup.object_name();
     let layers = backup.images.layers.values();
-    let own_layers = layers.filter(|layer| layer.backup == name);
+    let parts = backup.point.iter().flat_map(Point::parts);
+    let own_layers = layers.chain(parts).filter(|layer| layer.backup == name);
     let images: u64 = own_layers.map(|layer| layer.archive.bytes).sum();
 
     let volumes: u64 = backup.volumes.iter().map(|it| it.added_bytes()).sum();

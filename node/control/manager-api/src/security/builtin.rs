@@ -122,7 +122,12 @@ fn has_caller(fleet: &Fleet, worker: WorkerId, builtin: &Spec, last: &AtomicU64)
         .chain(tasks.of_worker(worker))
         .find(|task| {
             let spec = fleet.specs.get(&(task.service, task.version));
-            !task.state.is_end() && spec.is_some_and(|spec| may_reach(&spec.networks(), &networks))
+            // A restore does not wait for a lost task, so that must not write when it returns.
+            let service = fleet.view.services.get(&task.service);
+            let is_fenced = task.is_lost() && service.is_some_and(|it| it.current.spec.stopped);
+            !task.state.is_end()
+                && !is_fenced
+                && spec.is_some_and(|spec| may_reach(&spec.networks(), &networks))
         });
     if let Some(task) = caller {
         last.store(task.id.0, Ordering::Relaxed);

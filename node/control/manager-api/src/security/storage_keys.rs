@@ -2,13 +2,14 @@
 //! command that gets them learns nothing about secrets.
 //!
 //! An internal secret has all of them, oldest first, because old backups stay readable. Each is its
-//! id (little-endian), followed by the key.
+//! id (little-endian), the key, and a second key for the secrets in restore points. No request
+//! returns that one.
 
 use crate::Handle;
 use base::error::{Code, Error};
 use base::feature_level::V0_3;
 use cluster_types::backup::{STORAGE_KEYS_SECRET, StorageKeyInfo};
-use secrets::seal::KEY_BYTES;
+use secrets::seal::{DataKey, KEY_BYTES};
 use secrets::{Plaintext, PublicKey};
 use state::cluster::BackupChange;
 use state::command::Outcome;
@@ -18,11 +19,15 @@ const ID_BYTES: usize = 8;
 
 /// The id and the bytes of each key in the value of such a secret.
 pub fn parse(value: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
-    let (records, _) = value.as_chunks::<{ ID_BYTES + KEY_BYTES }>();
+    records(value).map(|(id, keys)| (id, &keys[..KEY_BYTES]))
+}
+
+fn records(value: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
+    let (records, _) = value.as_chunks::<{ ID_BYTES + 2 * KEY_BYTES }>();
     let records = records
         .iter()
         .filter_map(|record| record.split_first_chunk::<ID_BYTES>());
-    records.map(|(id, key)| (u64::from_le_bytes(*id), key))
+    records.map(|(id, keys)| (u64::from_le_bytes(*id), keys))
 }
 
 impl Handle {
@@ -69,6 +74,23 @@ impl Handle {
         }
     }
 
+    /// The key for the secrets in the restore points that the storage key `id` encrypts.
+    pub async fn point_secrets_key(
+        &self,
+        cluster: &ClusterState,
+        id: u64,
+    ) -> Result<DataKey, Error> {
+        let opened = self.open_secret(cluster, STORAGE_KEYS_SECRET).await?;
+        let value = opened.map(|(_, value)| value).unwrap_or_default();
+
+        let found = records(&value).find(|(known, _)| *known == id);
+        let key = found.and_then(|(_, keys)| DataKey::from_plaintext(&keys[KEY_BYTES..]));
+        key.ok_or_else(|| {
+            let message = format!("the cluster does not have the storage key {id:016x}");
+            Error::new(Code::Conflict, message)
+        })
+    }
+
     fn can_encrypt_backups(&self) -> bool {
         self.borrow_status().feature_level >= V0_3
     }
@@ -85,8 +107,15 @@ impl Handle {
 
         let earlier = self.open_secret(cluster, STORAGE_KEYS_SECRET).await?;
         let earlier = earlier.map(|(_, value)| value).unwrap_or_default();
-        let secret = vault.generate_key();
-        let value = Plaintext::new([&earlier[..], &id.to_le_bytes(), secret.bytes()].concat());
+        let storage_key = vault.generate_key();
+        let secrets_key = vault.generate_key();
+        let parts = [
+            &earlier[..],
+            &id.to_le_bytes(),
+            storage_key.bytes(),
+            secrets_key.bytes(),
+        ];
+        let value = Plaintext::new(parts.concat());
         let keys = self.seal_secret(STORAGE_KEYS_SECRET, 1, &value).await?;
 
         Ok(ControlCommand::from(BackupChange::AddStorageKey {

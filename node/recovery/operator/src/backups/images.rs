@@ -5,7 +5,7 @@ use super::reason;
 use crate::images::{Upload, read};
 use crate::{Progress, local};
 use backup::Manifest;
-use backup::archive::manifests_of;
+use backup::archive::find_newest;
 use backup::fetched::Until;
 use backup::images::{Images, StoredLayer};
 use backup::tar_objects::TarObjects;
@@ -25,13 +25,12 @@ pub(super) async fn store(
     wanted: &BTreeMap<String, bool>,
     is_full: bool,
 ) -> Result<(), Error> {
-    let mut earlier = manifests_of(storage, manifest.cluster)
-        .await
-        .map_err(local)?;
-    earlier.retain(|old| !is_full && !old.images.configs.is_empty());
     // An encrypted backup never builds on plaintext.
-    earlier.retain(|old| old.is_encrypted() == manifest.is_encrypted());
-    let base = earlier.into_iter().max_by_key(Manifest::position);
+    let is_encrypted = manifest.is_encrypted();
+    let is_base =
+        |old: &Manifest| !old.images.configs.is_empty() && old.is_encrypted() == is_encrypted;
+    let base = find_newest(storage, manifest.cluster, is_base).await;
+    let base = base.map_err(local)?.filter(|_| !is_full);
     let mut known = base.map(|base| base.images).unwrap_or_default();
     let objects = storage.list().await.map_err(local)?.into_iter();
     let present: BTreeSet<String> = objects.map(|object| object.name).collect();

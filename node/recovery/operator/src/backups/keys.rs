@@ -33,11 +33,7 @@ impl Repository {
 
     /// Encrypts from now on with the newest key of the manager at `address`. All keys are in the
     /// storage first, so that the recovery key opens whatever is written.
-    pub(super) async fn start_encrypting(
-        &self,
-        remote: &Remote,
-        address: &str,
-    ) -> Result<(), Error> {
+    pub async fn start_encrypting(&self, remote: &Remote, address: &str) -> Result<(), Error> {
         let sent = remote
             .send_at(address, Call::<ReadStorageKeys>::new())
             .await;

@@ -10,6 +10,8 @@ mod cut;
 pub mod fetch;
 pub mod images;
 mod keys;
+pub mod point_keys;
+pub mod points;
 pub mod prune;
 pub mod restore_topic;
 pub mod restore_volumes;
@@ -60,6 +62,8 @@ const OLD_CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Repository {
     /// Encrypts and decrypts with `keys`.
     pub storage: Storage,
+    /// The same without encryption.
+    plain: Storage,
     pub keys: Keyring,
     /// The directory in which temporary directories are created.
     pub temp_parent: String,
@@ -102,10 +106,23 @@ impl Repository {
     pub fn new(storage: Storage, temp_parent: String, env: Env) -> Self {
         let keys = Keyring::default();
         Repository {
-            storage: backup::encryption::wrap(storage, &keys, &env.rngs),
+            storage: backup::encryption::wrap(storage.clone(), &keys, &env.rngs),
+            plain: storage,
             keys,
             temp_parent,
             env,
+        }
+    }
+
+    /// The part of the storage that has the restore points of a stack. It shares the keys.
+    pub fn of_stack(&self, stack: &str) -> Repository {
+        let plain = backup::points::storage_of(self.plain.clone(), stack);
+        Repository {
+            storage: backup::encryption::wrap(plain.clone(), &self.keys, &self.env.rngs),
+            plain,
+            keys: self.keys.clone(),
+            temp_parent: self.temp_parent.clone(),
+            env: self.env.clone(),
         }
     }
 
@@ -180,7 +197,12 @@ async fn try_create(
     let mut manifest = manifest(&taken, wanted.tag.clone())?;
     manifest.storage_key = repository.keys.current().id;
     order_last(storage, &mut manifest).await.map_err(local)?;
-    topics::store(remote, storage, &mut manifest, &taken, wanted).await?;
+    let listed = topics::Listed {
+        partitions: &taken.partitions,
+        topics: &taken.topics,
+        offsets: None,
+    };
+    topics::store(remote, storage, &mut manifest, listed, wanted).await?;
     // Before the volumes, which can take so long that workers collect a replaced image.
     if !wanted.without_images && !taken.images.is_empty() {
         let storing = images::store(
@@ -254,7 +276,8 @@ pub fn report(result: &Result<Created, Error>) -> BackupReport {
     }
 }
 
-fn reason(error: &Error) -> String {
+/// The message of an error, without its hint.
+pub fn reason(error: &Error) -> String {
     error.json()["error"]["message"]
         .as_str()
         .unwrap_or_default()
@@ -367,6 +390,7 @@ fn manifest(taken: &BackupSnapshot, tag: Option<String>) -> Result<Manifest, Err
         sealed: sealed.collect::<Result<_, _>>().map_err(unreadable)?,
         topics: None,
         volumes: Vec::new(),
+        point: None,
     })
 }
 

@@ -44,6 +44,37 @@ pub async fn prune(
     Ok(plan)
 }
 
+/// Prunes the restore points of each stack by itself, so that each keeps its newest ones. One that
+/// fails does not stop the others. Returns the plans by stack.
+pub async fn prune_points(
+    repository: &Repository,
+    retention: Retention,
+    is_dry_run: bool,
+    is_spared: impl Fn(&str) -> bool,
+) -> Result<Vec<(String, Plan)>, backup::Error> {
+    let options = PruneOptions {
+        retention,
+        verified: None,
+        is_dry_run,
+    };
+
+    let mut plans = Vec::new();
+    let mut first_error = None;
+    for stack in backup::points::stacks(&repository.storage).await? {
+        if is_spared(&stack) {
+            continue;
+        }
+        let points = repository.of_stack(&stack);
+        for cluster in clusters(&points).await? {
+            match Box::pin(prune(&points, cluster, &options)).await {
+                Ok(plan) => plans.push((stack.clone(), plan)),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+    }
+    first_error.map_or(Ok(plans), Err)
+}
+
 /// The clusters that have backups in the storage.
 pub async fn clusters(repository: &Repository) -> Result<BTreeSet<ClusterId>, StorageError> {
     let objects = repository.storage.list().await?.into_iter();
@@ -62,9 +93,15 @@ pub(super) async fn after_backup(
         verified: Some(new.position()),
         is_dry_run: false,
     };
-    match Box::pin(prune(repository, new.cluster, &options)).await {
-        Ok(plan) => Ok(plan.removed.iter().map(Manifest::object_name).collect()),
-        Err(backup::Error::Storage(StorageError::Denied(_))) => Err(NotPruned::Denied),
-        Err(error) => Err(NotPruned::Failed(error.to_string())),
+    let plan = Box::pin(prune(repository, new.cluster, &options)).await;
+    let plan = plan.map_err(not_pruned)?;
+    Ok(plan.removed.iter().map(Manifest::object_name).collect())
+}
+
+/// What the cluster records about a failure to prune.
+pub fn not_pruned(error: backup::Error) -> NotPruned {
+    match error {
+        backup::Error::Storage(StorageError::Denied(_)) => NotPruned::Denied,
+        error => NotPruned::Failed(error.to_string()),
     }
 }

@@ -50,6 +50,9 @@ pub struct RestoreTopic<'a> {
     pub partition: Option<u32>,
     /// Whether partitions that exist may be deleted.
     pub replace: bool,
+    /// The prefix of the groups whose members are known to be stopped. They stay members until
+    /// their sessions expire.
+    pub stopped_groups: Option<String>,
     pub progress: Progress<'a>,
 }
 
@@ -74,7 +77,7 @@ impl RestoreTopic<'_> {
     /// After an error, the partitions may be unusable until this is run again.
     pub async fn run(&self) -> Result<RestoredTopic, Error> {
         let source = self.find().await?;
-        let id = u64::from(self.repository.env.rngs.stream("restore").next_u32());
+        let id = u64::from(self.repository.env.rngs.unique_stream("restore").next_u32());
         self.begin(&source, id).await?;
         let listed = cut::list(self.remote).await?;
         let superseded = || {
@@ -184,17 +187,7 @@ impl RestoreTopic<'_> {
         let Some(definition) = self.definition(&topics.definitions, &topics.partitions) else {
             return Ok(None);
         };
-        let mut coordinator = Checkpoint::default();
-        if let Some(stored) = topics
-            .partitions
-            .iter()
-            .find(|stored| stored.topic == OFFSETS)
-        {
-            let mut reader = topics.reader(stored);
-            while let Some(part) = reader.next_part().await.map_err(local)? {
-                coordinator = part.checkpoint.unwrap_or_default();
-            }
-        }
+        let coordinator = read_coordinator(&topics).await?;
         topics.partitions.retain(|stored| self.is_wanted(stored));
         topics.partitions.sort_by_key(|stored| stored.partition);
         topics.check_complete().map_err(local)?;
@@ -223,7 +216,8 @@ impl RestoreTopic<'_> {
     async fn check_consumers(&self, source: &Source) -> Result<(), Error> {
         let (listed, _) = self.remote.list(Call::<ListGroups>::new()).await?;
         for group in listed.groups {
-            if group.members == 0 {
+            let stopped = self.stopped_groups.as_ref();
+            if group.members == 0 || stopped.is_some_and(|it| group.name.starts_with(it)) {
                 continue;
             }
             let call = Call::<ShowGroup>::new().with(&GROUP, group.name.clone());
@@ -297,6 +291,18 @@ impl RestoreTopic<'_> {
         }
         Ok(())
     }
+}
+
+/// The committed offsets in a backup, and the decisions about transactions.
+pub(super) async fn read_coordinator(topics: &StoredTopics) -> Result<Checkpoint, Error> {
+    let mut coordinator = Checkpoint::default();
+    if let Some(stored) = topics.partitions.iter().find(|it| it.topic == OFFSETS) {
+        let mut reader = topics.reader(stored);
+        while let Some(part) = reader.next_part().await.map_err(local)? {
+            coordinator = part.checkpoint.unwrap_or_default();
+        }
+    }
+    Ok(coordinator)
 }
 
 /// Fills one partition.

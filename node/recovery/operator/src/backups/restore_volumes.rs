@@ -231,31 +231,19 @@ impl Restore<'_> {
             )));
         }
         (self.progress)(&format!("restoring volume {name} ..."));
-        let opening = VolumeReader::open(self.repository, manifest, &backup, stored);
-        let mut reader = opening.await.map_err(local)?;
-        let mut parts = reader.next_parts().await.map_err(local)?;
-
         let request = ImportRequest {
             replace,
-            image_bytes: stored.snapshot.and_then(|snapshot| snapshot.image_bytes),
             ..ImportRequest::default()
         };
-        let mut import = Import::start(self.remote, name, &request).await?;
-        let writing = async {
-            while !parts.is_empty() {
-                let uploading = async {
-                    for part in &parts {
-                        import.write(part).await?;
-                    }
-                    Ok(())
-                };
-                let downloading = async { reader.next_parts().await.map_err(local) };
-                parts = try_join(uploading, downloading).await?.1;
-            }
-            Ok(())
-        };
-        let written = writing.await;
-        let node = import.finish(written).await?.node.unwrap_or_default();
+        let importing = import(
+            self.remote,
+            self.repository,
+            manifest,
+            stored,
+            name,
+            request,
+        );
+        let node = Box::pin(importing).await?.node.unwrap_or_default();
         let age_s = self.remote.clock.wall_ms().saturating_sub(manifest.time_ms) / 1_000;
         let (hours, minutes) = (age_s / 3_600, age_s / 60 % 60);
         let done = format!("restored on {node} from {backup}, which is {hours}h {minutes}m old");
@@ -264,6 +252,39 @@ impl Restore<'_> {
             count => format!("{done}; WARNING: {count} files had changed during the backup"),
         })
     }
+}
+
+/// Gives the files of `stored` to the volume `name`. It keeps its old ones until all have arrived.
+pub async fn import(
+    remote: &Remote,
+    repository: &Repository,
+    manifest: &Manifest,
+    stored: &StoredVolume,
+    name: &str,
+    mut request: ImportRequest,
+) -> Result<VolumeInfo, Error> {
+    let backup = manifest.object_name();
+    let opening = VolumeReader::open(repository, manifest, &backup, stored);
+    let mut reader = opening.await.map_err(local)?;
+    let mut parts = reader.next_parts().await.map_err(local)?;
+
+    request.image_bytes = stored.snapshot.and_then(|snapshot| snapshot.image_bytes);
+    let mut import = Import::start(remote, name, &request).await?;
+    let writing = async {
+        while !parts.is_empty() {
+            let uploading = async {
+                for part in &parts {
+                    import.write(part).await?;
+                }
+                Ok(())
+            };
+            let downloading = async { reader.next_parts().await.map_err(local) };
+            parts = try_join(uploading, downloading).await?.1;
+        }
+        Ok(())
+    };
+    let written = writing.await;
+    import.finish(written).await
 }
 
 /// The first of `backups` that has the volume `name`, or else the first in which it has failed.

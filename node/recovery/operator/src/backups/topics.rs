@@ -4,11 +4,11 @@
 use super::{Options, reason};
 use crate::local;
 use api_types::Call;
-use api_types::backup::{BackupPartition, BackupRecords, BackupSnapshot, BackupTopic};
+use api_types::backup::{BackupPartition, BackupRecords, BackupTopic};
 use api_types::operations::{ReadBackupCheckpoint, ReadBackupRecords};
 use api_types::params::{BACKUP_OFFSET, PARTITION, TOPIC};
 use backup::Manifest;
-use backup::archive::manifests_of;
+use backup::archive::{find_newest, manifests_of};
 use backup::fetched::Until;
 use backup::topics::{
     Definition, OBJECT_BYTES, PartitionWriter, StoredPartition, StoredTopics, Topics,
@@ -72,15 +72,36 @@ impl TopicChoice {
     }
 }
 
+/// The topics that a backup may have.
+#[derive(Clone, Copy)]
+pub(crate) struct Listed<'a> {
+    pub(crate) partitions: &'a [BackupPartition],
+    pub(crate) topics: &'a [BackupTopic],
+    /// An earlier checkpoint of [`OFFSETS`], whose offsets are stored instead of the current ones.
+    pub(crate) offsets: Option<&'a Checkpoint>,
+}
+
+/// The committed offsets of all consumer groups. None if there are no topics.
+pub(crate) async fn read_offsets(
+    remote: &Remote,
+    partitions: &[BackupPartition],
+) -> Result<Option<Checkpoint>, Error> {
+    match partitions.iter().find(|it| it.topic == OFFSETS) {
+        Some(partition) => Source::new(remote, partition).checkpoint().await,
+        None => Ok(None),
+    }
+}
+
 /// Stores the chosen partitions of `taken`, and adds them to the manifest.
 pub(crate) async fn store(
     remote: &Remote,
     storage: &Storage,
     manifest: &mut Manifest,
-    taken: &BackupSnapshot,
+    taken: Listed<'_>,
     wanted: &Options,
 ) -> Result<(), Error> {
-    let (partitions, choice) = (&taken.partitions, &wanted.topics);
+    let partitions = taken.partitions;
+    let choice = &wanted.topics;
     let names: BTreeSet<&str> = partitions
         .iter()
         .map(|partition| &*partition.topic)
@@ -101,15 +122,11 @@ pub(crate) async fn store(
         .iter()
         .filter(|partition| choice.includes(&partition.topic) && partition.restore.is_none());
     let errors = Mutex::new(BTreeMap::new());
-    let sources = chosen.map(|partition| {
-        let mut remote = remote.starting_with(partition.leader_http.as_deref());
-        remote.timeout = remote.timeout.max(REQUEST_TIMEOUT);
-        Source {
-            remote,
-            partition,
-            base: base.as_ref(),
-            errors: wanted.skips_unavailable_topics.then_some(&errors),
-        }
+    let sources = chosen.map(|partition| Source {
+        base: base.as_ref(),
+        errors: wanted.skips_unavailable_topics.then_some(&errors),
+        offsets: taken.offsets.filter(|_| partition.topic == OFFSETS),
+        ..Source::new(remote, partition)
     });
     let sources: Vec<Source<'_>> = sources.collect();
     let mut stored = match copy_all(&sources, (storage, &name)).await {
@@ -151,14 +168,12 @@ async fn last_with_topics(
     storage: &Storage,
     new: &Manifest,
 ) -> Result<Option<StoredTopics>, backup::Error> {
-    let mut all = manifests_of(storage, new.cluster).await?;
-    all.retain(|old| old.is_encrypted() == new.is_encrypted());
-    all.retain(|old| {
-        old.topics
-            .as_ref()
-            .is_some_and(|topics| !topics.partitions.is_empty())
-    });
-    match all.into_iter().max_by_key(Manifest::position) {
+    let is_base = |old: &Manifest| {
+        let topics = old.topics.as_ref();
+        old.is_encrypted() == new.is_encrypted()
+            && topics.is_some_and(|topics| !topics.partitions.is_empty())
+    };
+    match find_newest(storage, new.cluster, is_base).await? {
         Some(last) => StoredTopics::list(storage, &last).await.map(Some),
         None => Ok(None),
     }
@@ -267,9 +282,23 @@ struct Source<'a> {
     base: Option<&'a StoredTopics>,
     /// Why topics are skipped. None if a failure ends the backup.
     errors: Option<&'a Mutex<BTreeMap<String, String>>>,
+    /// See [`Listed::offsets`].
+    offsets: Option<&'a Checkpoint>,
 }
 
-impl Source<'_> {
+impl<'a> Source<'a> {
+    fn new(remote: &Remote, partition: &'a BackupPartition) -> Self {
+        let mut remote = remote.starting_with(partition.leader_http.as_deref());
+        remote.timeout = remote.timeout.max(REQUEST_TIMEOUT);
+        Source {
+            remote,
+            partition,
+            base: None,
+            errors: None,
+            offsets: None,
+        }
+    }
+
     async fn checkpoint(&self) -> Result<Option<Checkpoint>, Error> {
         if self.is_skipped() {
             return Ok(None);
@@ -282,7 +311,10 @@ impl Source<'_> {
             return Ok(None);
         };
         let data = STANDARD.decode(data).map_err(|error| self.failed(error))?;
-        let checkpoint = Checkpoint::from_bytes(&data).map_err(|error| self.failed(error))?;
+        let mut checkpoint = Checkpoint::from_bytes(&data).map_err(|error| self.failed(error))?;
+        if let Some(earlier) = self.offsets {
+            checkpoint.offsets.clone_from(&earlier.offsets);
+        }
         Ok((checkpoint.group == self.partition.group).then_some(checkpoint))
     }
 

@@ -4,7 +4,7 @@ use super::{Repository, reason};
 use crate::local;
 use crate::volumes::{Export, ExportMethod};
 use backup::Manifest;
-use backup::archive::manifests_of;
+use backup::archive::newest_manifests;
 use backup::volumes::{Repositories, StoredVolume, VolumeSnapshot, repository_dir};
 use client::remote::{Error, Remote};
 use repository::{Id, Options, Writer};
@@ -20,7 +20,7 @@ pub(super) struct Copier<'a> {
     repositories: Repositories<'a>,
     /// The new backup. Its volumes have only their names.
     backup: Manifest,
-    /// The cluster's other backups, oldest first.
+    /// The cluster's other backups as far as they have parents, newest first.
     earlier: Vec<Manifest>,
     verifies_all: bool,
 }
@@ -40,9 +40,13 @@ impl<'a> Copier<'a> {
         backup: &Manifest,
         verifies_all: bool,
     ) -> Result<Self, Error> {
-        let earlier = manifests_of(&repository.storage, backup.cluster).await;
-        let mut earlier = earlier.map_err(local)?;
-        earlier.sort_by_key(Manifest::position);
+        let mut orphans = Vec::from_iter(backup.volumes.iter().map(|volume| &volume.name));
+        let has_last_parent = |other: &Manifest| {
+            orphans.retain(|name| snapshot_in(other, backup, name).is_none());
+            orphans.is_empty()
+        };
+        let earlier = newest_manifests(&repository.storage, backup.cluster, has_last_parent);
+        let earlier = earlier.await.map_err(local)?;
         Ok(Copier {
             remote,
             repositories: repository.volumes(),
@@ -112,13 +116,16 @@ impl<'a> Copier<'a> {
 
     /// The newest snapshot in the same repository that a manifest names. Only those are confirmed.
     fn parent(&self, name: &str) -> Option<Id> {
-        let dir = repository_dir(&self.backup, name);
-        let candidates = self.earlier.iter().rev();
-        let mut volumes = candidates
-            .filter(|other| repository_dir(other, name) == dir)
-            .flat_map(|other| &other.volumes);
-        volumes.find_map(|volume| Some(volume.snapshot.filter(|_| volume.name == name)?.id))
+        let mut earlier = self.earlier.iter();
+        earlier.find_map(|other| snapshot_in(other, &self.backup, name))
     }
+}
+
+/// The snapshot of the volume `name` in `other`, if it is in the repository that `new` uses.
+fn snapshot_in(other: &Manifest, new: &Manifest, name: &str) -> Option<Id> {
+    let volume = other.volumes.iter().find(|volume| volume.name == name)?;
+    let is_same = repository_dir(other, name) == repository_dir(new, name);
+    Some(volume.snapshot.filter(|_| is_same)?.id)
 }
 
 /// Returns the copies that have not failed.

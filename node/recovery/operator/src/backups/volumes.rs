@@ -154,7 +154,7 @@ fn is_dump(volume: &VolumeInfo, specs: &[Spec]) -> bool {
 
 /// The indexes of the volumes that need a common snapshot: those on one worker that a service
 /// connects, directly or through other volumes.
-fn groups(volumes: &[VolumeInfo]) -> Vec<Vec<usize>> {
+pub(super) fn groups(volumes: &[VolumeInfo]) -> Vec<Vec<usize>> {
     let mut groups: Vec<Vec<usize>> = Vec::new();
     for (at, volume) in volumes.iter().enumerate() {
         let is_connected = |other: &usize| {
