@@ -131,6 +131,9 @@ unlabelled! {
     /// Age of the last successful backup: the scheduled one if there is a schedule, otherwise the
     /// one from `backup create`. Zero if there is neither.
     backup_age_seconds: Gauge "seaworthy_backup_age_seconds";
+    /// Age of the newest restore point of the stack for which that is greatest. Zero if no stack
+    /// gets restore points.
+    point_age_seconds: Gauge "seaworthy_restore_point_age_seconds";
     /// Keys in the store.
     keys: Gauge "seaworthy_storage_keys_total";
     /// Size of the store on disk.

@@ -5,6 +5,7 @@
     reason = "only tests use it"
 )]
 
+mod points;
 mod workers;
 
 pub use crate::topics::test_broker::FakeBroker;
@@ -164,6 +165,7 @@ impl TestServer {
         let handle = handle.with_tls(tls.clone());
         handle.allow_restart();
         handle.set_storage_checker(Arc::new(|_, _| Box::pin(async { Ok(()) })));
+        handle.set_point_reader(Arc::new(points::OnePoint));
         let listener = env.net.listen("127.0.0.1:0").await.unwrap();
         let address = listener.local_address();
         let fake = Arc::new(Mutex::new(FakeReplica::default()));

@@ -272,6 +272,14 @@ kinds! {
     ReleaseFailed "release_failed": Warning Services "Degraded",
         ["stack has a failed release", "stacks have failed releases"],
         "apply a corrected file, or roll back; see: seaworthy stack history NAME";
+    /// The stack has had no restore point for two intervals.
+    PointOverdue "point_overdue": Warning Services "BackupOverdue",
+        ["stack has no recent restore point", "stacks have no recent restore point"],
+        "fix the cause; see: seaworthy stack points NAME";
+    /// A restore has written a part of the stack's data, and fails or was aborted.
+    RestoreBlocked "restore_blocked": Warning Services "Degraded",
+        ["stack is partly restored", "stacks are partly restored"],
+        "fix the cause, or restore another point; see: seaworthy stack history NAME";
     /// The stack holds nearly all of its share of a cluster-wide limit, or more.
     ShareFull "share_full": Warning Services "Degraded",
         ["stack has used up its share", "stacks have used up their shares"],

@@ -5,12 +5,16 @@ use schemars::JsonSchema;
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use service::release::{ReleaseInfo, ReleaseService, ServiceChange, StackAction};
+use service::restore::{NewestPoint, PointFailure, PointInfo, RestoreInfo, RestoreScope};
 use service::{Spec, is_default};
 use std::fmt;
 use std::marker::PhantomData;
 
 /// Maximum number of services in one request.
 pub const RELEASE_SERVICES_MAX: usize = 500;
+
+/// With this header, a write is refused after the attempt at a restore that it names has ended.
+pub const FENCE_HEADER: &str = "seaworthy-fence";
 
 /// The services that a stack should have.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -34,6 +38,9 @@ pub struct ApplyRequest {
     /// Whether a failure leaves the stack as it is. Otherwise it returns to the previous release.
     #[serde(default, skip_serializing_if = "is_default")]
     pub no_rollback: bool,
+    /// Whether it goes on without the restore point that the backup schedule would take first.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub no_restore_point: bool,
     /// The release fails if it makes no progress for this time. Default: 30 minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release_timeout_ms: Option<u64>,
@@ -77,7 +84,7 @@ pub struct StackActionRequest {
 }
 
 /// Response to an apply or a rollback. The managers carry the release out afterwards.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ReleaseSubmitted {
     /// Absent if nothing was written.
     #[serde(flatten)]
@@ -92,6 +99,56 @@ pub struct ReleaseSubmitted {
     /// Volumes without an owner that join the stack.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopted_volumes: Vec<String>,
+    /// Present if a restore point is taken first: the data that it lacks, such as host paths.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub point_lacks: Option<Vec<String>>,
+}
+
+/// Chooses a restore point by at most one of `point`, `at_ms` and `before_release`. The default is
+/// the newest one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+#[schemars(example = StackRestoreRequest { dry_run: true, ..StackRestoreRequest::default() })]
+pub struct StackRestoreRequest {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub point: Option<u64>,
+    /// The newest point up to this second, in milliseconds since the Unix epoch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at_ms: Option<u64>,
+    /// The newest point that has nothing of this release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub before_release: Option<u64>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub scope: RestoreScope,
+    /// Whether it takes no point of the present first. It cannot be undone then.
+    #[serde(skip_serializing_if = "is_default")]
+    pub no_restore_point: bool,
+    /// Only checks the restore, and returns its effects.
+    #[serde(skip_serializing_if = "is_default")]
+    pub dry_run: bool,
+}
+
+/// Response to a restore. The managers carry it out afterwards.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct RestoreSubmitted {
+    /// Absent for a dry run. Its index is the id of the restore.
+    #[serde(flatten)]
+    pub place: Option<WriteHeader>,
+    pub point: PointInfo,
+    /// The services whose tasks stop during the restore.
+    pub stops: Vec<String>,
+    /// What happens to data and secrets, one phrase each.
+    pub effects: Vec<String>,
+    /// What happens to the services afterwards.
+    pub changes: Vec<ServiceChange>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct PointsResponse {
+    /// Oldest first.
+    pub points: Vec<PointInfo>,
+    #[serde(flatten)]
+    pub fresh: ReadHeader,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -108,6 +165,19 @@ pub struct StackInfo {
     /// Those that it has not written yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pending: Vec<String>,
+    /// Whether that release still waits for its restore point.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub awaits_point: bool,
+    /// Whether a requested restore point has neither been stored nor given up.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_point_requested: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub newest_point: Option<NewestPoint>,
+    /// Absent if the last attempt at a restore point has succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub point_failure: Option<PointFailure>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreInfo>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -129,6 +199,9 @@ pub struct UsageResponse {
     pub topics: Vec<String>,
     /// The prefixes below which its built-in services have keys.
     pub key_prefixes: Vec<String>,
+    /// The services of others that mount its volumes, or can connect to its built-in services.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub foreign_users: Vec<String>,
     #[serde(flatten)]
     pub fresh: ReadHeader,
 }

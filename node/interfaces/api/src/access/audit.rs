@@ -169,6 +169,7 @@ pub(crate) fn kind_of(route: &Route) -> Option<&'static str> {
             "snapshot.taken"
         }
         Id::TakeBackupSnapshot => "backup.started",
+        Id::TakePoint => "point.requested",
         Id::ReadStorageKeys => "backup.keys_read",
         Id::PromoteSite | Id::RejoinSite | Id::PairSite => "site.requested",
         Id::PruneImages => "images.pruned",

@@ -63,7 +63,11 @@ async fn every_administrative_change_is_recorded_with_its_user() {
             world.cluster(|cluster| cluster.streams.partitions = Default::default());
         }
         let before = world.cluster.cluster();
-        let (target, body) = sample(route.id);
+        let (target, mut body) = sample(route.id);
+        if route.id == Id::RestoreStack {
+            // The example is a dry run.
+            "{}".clone_into(&mut body);
+        }
         let method = route.method.as_str();
         let sending = world.request_with_headers(method, &target, &headers, body.as_bytes());
         let (status, text) = sending.await;
@@ -82,6 +86,13 @@ async fn every_administrative_change_is_recorded_with_its_user() {
         let has_entry = crate::access::audit::kind_of(route).is_some();
         if (has_entry || !changes_nothing()) && !wait_for(&world, is_recorded).await {
             missing.push(route.name);
+        }
+        if route.id == Id::RestoreStack {
+            // No leader carries it out here, and it would block the next operations.
+            world.cluster(|cluster| {
+                let stack = cluster.fleet.stacks.get_mut("shop").unwrap();
+                stack.recovery.restore = None;
+            });
         }
     }
     assert_eq!(missing, Vec::<&str>::new());

@@ -214,9 +214,22 @@ pub(crate) fn caller_grants(call: &ApiRequest) -> Result<Grants, Error> {
     }
 }
 
+/// Since when the caller has had its permissions, in milliseconds since the Unix epoch. Zero for
+/// one that has all permissions.
+pub(crate) fn permitted_since_ms(call: &ApiRequest, cluster: &ClusterState) -> Result<u64, Error> {
+    if caller_grants(call)?.check_includes(&Grants::all()).is_ok() {
+        return Ok(0);
+    }
+    Ok(match identify(cluster, call)?.credential {
+        Credential::ApiKey(key) | Credential::Derived { key, .. } => key.created_ms,
+        _ => u64::MAX,
+    })
+}
+
 /// The handle for the changes of a request: their events say who sent it.
 pub(crate) fn handle_for(call: &ApiRequest) -> Handle {
     let handle = call.api.handle.for_user(&caller::user(call));
+    let handle = handle.fenced_by(call.fence());
     if !call.route.kind.is_some_and(Kind::can_belong_to_stack) {
         return handle;
     }

@@ -114,6 +114,10 @@ impl<'a> StackAccess<'a> {
             | Id::ShowStackUsage
             | Id::ShowRelease
             | Id::RollBackStack
+            | Id::ListPoints
+            | Id::TakePoint
+            | Id::RestoreStack
+            | Id::AbortRestore
             | Id::ControlStack
             | Id::RemoveStack => {
                 let stack = call.required(&STACK);

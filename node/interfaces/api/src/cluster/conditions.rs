@@ -355,6 +355,10 @@ fn of_all_but_task_counts(
     found.extend(crash_loops::of_services(cluster, api.handle.log_time_ms()));
     found.extend(exits::conditions(&cluster.fleet.view));
     found.extend(crate::stacks::conditions(&cluster.fleet));
+    found.extend(crate::stacks::restore::conditions(
+        cluster,
+        api.clock.wall_ms(),
+    ));
     found.extend(crate::stacks::usage::conditions(api, cluster));
     found.extend(of_colocated_replicas(&cluster.fleet));
     for (service, copies) in scheduler::standby::under_replicated_uploads(&cluster.fleet.view) {

@@ -139,6 +139,9 @@ fn metrics_text(api: &Api) -> String {
     api.metrics
         .backup_age_seconds
         .set(backup_age_ms.unwrap_or(0) as f64 / 1e3);
+    let point_age_ms =
+        crate::stacks::restore::oldest_point_ms(&api.handle.cluster(), api.clock.wall_ms());
+    api.metrics.point_age_seconds.set(point_age_ms as f64 / 1e3);
     api.metrics.observe_budget(&api.options.budget);
     if let Some(bytes) = api.process.get().and_then(|usage| usage.rss_bytes) {
         api.metrics.resident_bytes.set(bytes as f64);

@@ -290,6 +290,7 @@ async fn propose(
         session,
         seq,
         user,
+        fence: call.fence(),
         op: Some(op),
         ..Command::default()
     };

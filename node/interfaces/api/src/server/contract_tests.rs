@@ -169,13 +169,29 @@ pub(crate) fn prepare_sample(world: &TestServer, id: Id) {
     }
     if id.route().path.starts_with("/v1/stacks/") {
         world.cluster(|cluster| {
-            let name = if id == Id::RemoveStack { "new" } else { "shop" };
+            let name = if id.route().method == "DELETE" {
+                "new"
+            } else {
+                "shop"
+            };
             let mut spec = service::Spec::new(format!("{name}-web"), &["sleep", "2"]);
             spec.stack = Some(name.to_owned());
             let condition = fleet::PutCondition::None;
             let put = fleet::Command::ServicePut { spec, condition };
             manager::dry_run::apply_to_copy(cluster, put, 0).unwrap();
             cluster.fleet.adopt_stacks(Default::default());
+        });
+    }
+    if matches!(id, Id::ListPoints | Id::TakePoint | Id::RestoreStack) {
+        world.cluster(|cluster| {
+            let status = std::sync::Arc::make_mut(&mut cluster.backup_status);
+            status.schedule.get_or_insert_default();
+        });
+    }
+    if id == Id::AbortRestore {
+        world.cluster(|cluster| {
+            let stack = cluster.fleet.stacks.get_mut("new").unwrap();
+            stack.recovery.restore = Some(Default::default());
         });
     }
     if id == Id::ConvertVolume {

@@ -372,6 +372,13 @@ impl ApiRequest {
         Ok(self.commit_for_result(command).await?.1)
     }
 
+    /// The attempt at a restore that has sent this request; zero for none.
+    pub(crate) fn fence(&self) -> u64 {
+        let value = self.headers.get(api_types::stacks::FENCE_HEADER);
+        let text = value.and_then(|value| value.to_str().ok());
+        text.and_then(|text| text.parse().ok()).unwrap_or(0)
+    }
+
     /// As [`ApiRequest::commit`], for a command with a result of its own.
     pub(crate) async fn commit_for_result(
         &self,

@@ -1,5 +1,6 @@
 //! Stack routes: submit releases, roll back, stop and start; read the history.
 
+pub(crate) mod restore;
 #[cfg(test)]
 mod tests;
 pub(crate) mod usage;
@@ -36,7 +37,8 @@ pub(crate) async fn apply(call: ApiRequest, body: ApplyRequest) -> Result<Releas
     check_options(&body)?;
 
     let stack = call.required(&STACK);
-    let make_plan = |fleet: &Fleet| {
+    let make_plan = |cluster: &ClusterState| {
+        let fleet = &cluster.fleet;
         let options = ApplyOptions {
             remove_orphans: body.remove_orphans,
             inactive: &body.inactive,
@@ -46,6 +48,18 @@ pub(crate) async fn apply(call: ApiRequest, body: ApplyRequest) -> Result<Releas
         plan.submission.commit.clone_from(&body.commit);
         plan.submission.no_rollback = body.no_rollback;
         plan.submission.timeout_ms = body.release_timeout_ms.unwrap_or(TIMEOUT_MS);
+
+        let schedule = cluster.backup_status.schedule.as_ref();
+        let has_points = schedule.is_some_and(|it| it.point_interval_ms.is_some());
+        plan.submission.needs_point = has_points
+            && !body.no_restore_point
+            && fleet.needs_point(&plan.submission, &plan.changes);
+
+        // The same release without a point must not wait for the one with it.
+        let progress = fleet.stacks.get(&stack).and_then(|it| it.progress.as_ref());
+        if body.no_restore_point && progress.is_some_and(|it| it.awaits_point) {
+            plan.same_as = None;
+        }
         Ok(plan)
     };
     submit(&call, make_plan, body.dry_run, &body.new_secrets).await
@@ -56,7 +70,7 @@ pub(crate) async fn roll_back(
     body: RollbackRequest,
 ) -> Result<ReleaseSubmitted, Error> {
     let stack = call.required(&STACK);
-    let make_plan = |fleet: &Fleet| plan::rollback(fleet, &stack, body.to);
+    let make_plan = |cluster: &ClusterState| plan::rollback(&cluster.fleet, &stack, body.to);
     submit(&call, make_plan, body.dry_run, &[]).await
 }
 
@@ -78,7 +92,8 @@ pub(crate) async fn list(call: ApiRequest) -> Result<StacksResponse, Error> {
     let (cluster, fresh) = call.cluster().await?;
     let visible = Visibility::of(&call)?;
     let stacks = cluster.fleet.stacks.iter();
-    let stacks = stacks.filter(|(name, _)| visible.includes_stack(name));
+    let stacks =
+        stacks.filter(|(name, stack)| visible.includes_stack(name) && stack.newest().is_some());
     let (stacks, next_page) = page(&call, stacks.map(|stack| (stack.0.clone(), stack)))?;
 
     let stacks = stacks.into_iter().map(|(name, stack)| StackInfo {
@@ -151,7 +166,7 @@ fn failed_releases(fleet: &Fleet) -> impl Iterator<Item = HealthCondition> {
 /// The permissions are checked for the very plan that is submitted. It writes no other services.
 async fn submit(
     call: &ApiRequest,
-    make_plan: impl Fn(&Fleet) -> Result<Plan, Refused>,
+    make_plan: impl Fn(&ClusterState) -> Result<Plan, Refused>,
     is_dry_run: bool,
     new_secrets: &[NewSecret],
 ) -> Result<ReleaseSubmitted, Error> {
@@ -162,7 +177,7 @@ async fn submit(
         let now_ms = call.api.clock.wall_ms().max(cluster.newest_ms());
         check_writable(&cluster, now_ms).map_err(refusal_error)?;
 
-        let plan = make_plan(&cluster.fleet).map_err(refusal_error)?;
+        let plan = make_plan(&cluster).map_err(refusal_error)?;
         let mut submission = plan.submission;
         submission.user = Some(caller::user(call)).filter(|user| !user.is_empty());
         access::check_release(call, &cluster, &mut submission, new_secrets)?;
@@ -178,6 +193,10 @@ async fn submit(
             restores: submission.restores,
             changes: plan.changes,
             adopted_volumes: submission.adopted_volumes.clone(),
+            point_lacks: submission.needs_point.then(|| {
+                let coverage = cluster.fleet.coverage(&submission.stack);
+                coverage.lacks.into_iter().collect()
+            }),
         };
         if is_dry_run {
             check_dry_run(&cluster, &submission, new_secrets, now_ms)?;
@@ -277,11 +296,17 @@ fn find<'a>(fleet: &'a Fleet, name: &str) -> Result<&'a Stack, Error> {
 
 fn stack_info(name: &str, stack: &Stack) -> StackInfo {
     let progress = stack.progress.clone().unwrap_or_default();
+    let recovery = stack.recovery.clone();
     StackInfo {
         name: name.to_owned(),
         current_release: stack.current,
         releases: stack.history.clone(),
         waiting_for: progress.watched.into_keys().collect(),
         pending: progress.pending,
+        awaits_point: progress.awaits_point,
+        is_point_requested: recovery.requested.is_some(),
+        newest_point: recovery.newest_point,
+        point_failure: recovery.failure,
+        restore: recovery.restore.map(|restore| restore.info),
     }
 }

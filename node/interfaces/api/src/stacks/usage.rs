@@ -10,6 +10,7 @@ use api_types::stacks::{StackQuotasRequest, UsageResponse};
 use base::error::Error;
 use fleet::Command;
 use manager_api::Status;
+use service::restore::RestoreScope;
 use service::share::{DiskUsage, Resource, Usage, format_bytes};
 use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +36,18 @@ pub(crate) async fn show(call: ApiRequest) -> Result<UsageResponse, Error> {
     let topics = topics.filter(|topic| stack_of(topic) == Some(&stack));
     let namespaces = status.namespaces.iter();
     let namespaces = namespaces.filter(|keys| keys.stack() == stack && keys.state.bytes > 0);
+
+    let specs = cluster
+        .fleet
+        .view
+        .services
+        .values()
+        .map(|it| &it.current.spec);
+    let foreign =
+        specs.filter(|spec| spec.stack.as_ref() != Some(&stack) && spec.builtin.is_none());
+    let users = foreign.filter(|spec| cluster.fleet.uses_data(spec, &stack, &RestoreScope::Stack));
     Ok(UsageResponse {
+        foreign_users: users.map(|spec| spec.name.clone()).collect(),
         limits,
         disk: disk.into(),
         topics: topics.cloned().collect(),

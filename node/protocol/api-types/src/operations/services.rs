@@ -161,6 +161,19 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     RollBackStack: POST "/v1/stacks/{name}/rollback" (Optional<RollbackRequest>)
         -> Json<ReleaseSubmitted>,
         Write, Operate(Service) + SpecsOfRelease, [STACK], [NotFound, Conflict, PreconditionFailed];
+    /// Lists the restore points of a stack, which may have been removed. Reads the backup storage.
+    ListPoints: GET "/v1/stacks/{name}/points" -> Json<PointsResponse>,
+        Read, Read(Service), [STACK], [Conflict];
+    /// Requests a restore point of a stack. The stack's record shows the result.
+    TakePoint: POST "/v1/stacks/{name}/points" -> Json<WriteHeader>,
+        Write, Operate(Service), [STACK], [NotFound, Conflict];
+    /// Returns a stack and its data to a restore point, after a point of the present was taken.
+    RestoreStack: POST "/v1/stacks/{name}/restore" (Json<StackRestoreRequest>)
+        -> Json<RestoreSubmitted>,
+        Write, Operate(Service) + SpecsOfRelease, [STACK], [NotFound, Conflict, PreconditionFailed];
+    /// Ends the restore in progress. If it has written data, its tasks stay stopped.
+    AbortRestore: DELETE "/v1/stacks/{name}/restore" -> Json<WriteHeader>,
+        Write, Operate(Service), [STACK], [NotFound, Conflict];
     /// Stops, starts or restarts the services of a stack. It runs no job again.
     ControlStack: POST "/v1/stacks/{name}/control" (Json<StackActionRequest>) -> Json<WriteHeader>,
         Write, Operate(Service), [STACK], [NotFound, Conflict];
