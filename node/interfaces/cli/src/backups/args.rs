@@ -82,7 +82,7 @@ stopped. Until you adopt the workers, none of them is marked down, and the tasks
 are not replaced.";
 
 /// A time in UTC, in milliseconds since the Unix epoch.
-fn utc(text: &str) -> Result<u64, String> {
+pub(crate) fn utc(text: &str) -> Result<u64, String> {
     let parsed = humantime::parse_rfc3339_weak(text);
     let parsed =
         parsed.map_err(|_| "use a time in UTC, such as 2026-12-24T18:30:00Z".to_owned())?;
@@ -256,6 +256,12 @@ pub enum Backup {
         /// Backup to read [default: the latest that contains the volume]
         #[arg(long, value_name = "NAME")]
         backup: Option<String>,
+        /// Read a restore point of this stack instead of a backup
+        #[arg(long, value_name = "NAME", conflicts_with = "backup")]
+        stack: Option<String>,
+        /// With --stack: the point to read [default: the latest that contains the volume]
+        #[arg(long, value_name = "ID", requires = "stack")]
+        point: Option<u64>,
     },
     /// Test a restore in a temporary cluster on this machine, and report the recovery time and data
     /// loss; exit code 7 if the check fails
@@ -300,10 +306,17 @@ pub enum Schedule {
         /// Interval between backups
         #[arg(long, value_name = "TIME", default_value = "6h", value_parser = nonzero_duration)]
         every: Duration,
+        /// Interval between the restore points of a stack; 12 times as long with local volumes
+        #[arg(long, value_name = "TIME", default_value = "5m", value_parser = nonzero_duration)]
+        points_every: Duration,
+        /// Take restore points only for `stack backup` and `stack restore`; --without-volumes
+        /// implies this
+        #[arg(long, conflicts_with = "points_every")]
+        without_points: bool,
         #[command(flatten)]
         retention: RetentionFlags,
         #[command(flatten)]
-        contents: ContentFlags,
+        contents: Box<ContentFlags>,
     },
     /// Show the schedule, and the results of the last backups
     Show,

@@ -120,10 +120,28 @@ pub async fn run(
             volume,
             place,
             backup,
+            stack,
+            point,
         } => {
-            let location = storage::location(place.storage.as_ref(), context)?;
-            let repository = open(&place, &remote, context).await?;
-            restic::environment(&repository, location, &volume, backup, context).await?
+            let mut location = storage::location(place.storage.as_ref(), context)?.clone();
+            let mut repository = open(&place, &remote, context).await?;
+            if let Some(stack) = &stack {
+                service::check::name("the stack's name", stack)
+                    .map_err(|why| Error::usage(why, ""))?;
+                location = format!(
+                    "{}/{}",
+                    location.trim_end_matches('/'),
+                    backup::points::dir_of(stack)
+                );
+                repository = repository.of_stack(stack);
+            }
+
+            let is_chosen = |name: &str| {
+                let index = backup::manifest::parse_name(name).map(|it| it.index.0);
+                backup.as_ref().is_none_or(|wanted| wanted == name)
+                    && (point.is_none() || point == index)
+            };
+            restic::environment(&repository, &location, &volume, is_chosen, context).await?
         }
         Backup::RestoreTopic {
             topic,
@@ -135,6 +153,7 @@ pub async fn run(
             to_time,
         } => {
             let restore = RestoreTopic {
+                stopped_groups: None,
                 remote: &remote()?,
                 repository: &open(&place, &remote, context).await?,
                 backup,

@@ -15,17 +15,14 @@ pub(super) async fn environment(
     repository: &Repository,
     location: &str,
     volume: &str,
-    backup: Option<String>,
+    is_chosen: impl Fn(&str) -> bool,
     context: &Context,
 ) -> Result<CommandOutput, Error> {
     let local = |error: backup::Error| Error::local(error.to_string(), "");
     let mut backups = Vec::new();
     let mut unreadable = None;
     for listed in list(&repository.storage).await.map_err(local)? {
-        if backup
-            .as_ref()
-            .is_none_or(|name| *name == listed.object.name)
-        {
+        if is_chosen(&listed.object.name) {
             match listed.manifest {
                 Ok(manifest) => backups.push(manifest),
                 Err(error) => unreadable = Some(error),

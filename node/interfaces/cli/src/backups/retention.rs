@@ -100,6 +100,9 @@ pub(super) async fn prune(
         corrupt.extend(plan.corrupt);
     }
 
+    let points = prune::prune_points(repository, retention, is_dry_run, |_| false).await;
+    let points = points.map_err(|error| failed(&error))?;
+
     let verb = if is_dry_run {
         "would remove"
     } else {
@@ -109,6 +112,16 @@ pub(super) async fn prune(
     for backup in &removed {
         let (name, time) = (backup.object_name(), table::time(backup.time_ms));
         text += &format!("{verb} {name} from {time}\n");
+    }
+    for (stack, plan) in &points {
+        let count = plan.removed.len();
+        let total = count + plan.kept.len();
+        text += &format!("{verb} {count} of {total} restore points of stack {stack}\n");
+        corrupt.extend(
+            plan.corrupt
+                .iter()
+                .map(|name| format!("{name} of stack {stack}")),
+        );
     }
     for name in &corrupt {
         text += &format!("WARNING: {name} is corrupt, and is never pruned: delete it by hand\n");

@@ -11,7 +11,7 @@ use api_types::operations::{
 };
 use client::remote::Remote;
 use cluster_types::backup_schedule::{
-    BackupReport, BackupSchedule, BackupStatus, NotPruned, is_directory,
+    BackupReport, BackupSchedule, BackupStatus, NotPruned, SLOW_POINTS_FACTOR, is_directory,
 };
 use serde_json::json;
 use std::time::Duration;
@@ -32,10 +32,13 @@ pub(super) async fn run(
         Schedule::Set {
             storage,
             every,
+            points_every,
+            without_points,
             retention,
             contents,
         } => {
             let (topics, volumes) = (contents.topics, contents.volumes);
+            let has_points = !without_points && !volumes.without_volumes;
             let schedule = BackupSchedule {
                 storage: super::storage::location(storage.as_ref(), context)?.clone(),
                 interval_ms: to_millis(every),
@@ -50,6 +53,7 @@ pub(super) async fn run(
                 without_volumes: volumes.without_volumes,
                 without_images: volumes.without_images,
                 pause_ms_max: volumes.max_pause.map(to_millis),
+                point_interval_ms: has_points.then(|| to_millis(points_every)),
             };
             let text = table::pairs(&settings(&schedule))
                 + "the first backup starts now; see its result with `seaworthy backup schedule show`\n";
@@ -127,13 +131,23 @@ fn settings(schedule: &BackupSchedule) -> Vec<(&'static str, String)> {
         [] => "only those of services with x-backup".to_owned(),
         names => format!("{}, and those of services with x-backup", names.join(", ")),
     };
-    let interval = Duration::from_millis(schedule.interval_ms);
+    let time = |ms: u64| humantime::format_duration(Duration::from_millis(ms)).to_string();
+    let points = schedule
+        .point_interval_ms
+        .map_or("only on request".to_owned(), |ms| {
+            let slow = time(ms.saturating_mul(SLOW_POINTS_FACTOR));
+            format!(
+                "before releases, and every {} ({slow} for a stack with local volumes)",
+                time(ms)
+            )
+        });
     vec![
         ("storage", schedule.storage.clone()),
-        ("every", humantime::format_duration(interval).to_string()),
+        ("every", time(schedule.interval_ms)),
         ("keep", super::retention::describe(&schedule.retention())),
         ("topics", topics),
         ("volumes", volumes),
+        ("restore points", points),
     ]
 }
 

@@ -253,6 +253,7 @@ impl Run<'_> {
             switch_mounts: options.switch_mounts,
             inactive: self.stack.inactive.clone(),
             no_rollback: options.no_rollback,
+            no_restore_point: options.no_restore_point,
             release_timeout_ms: Some(timeout_ms),
             commit: git::commit(options.file.first(), self.context),
             ..ApplyRequest::default()

@@ -1,6 +1,6 @@
 //! The command line of stacks, and of the commands that look into tasks.
 
-use crate::args::duration;
+use crate::args::{duration, to_millis};
 use crate::services::args::Wait;
 use crate::services::pin::Resolve;
 use clap::{Args, Subcommand};
@@ -63,6 +63,9 @@ pub struct ApplyStack {
     /// Leave the stack as it is if the release fails
     #[arg(long)]
     pub no_rollback: bool,
+    /// Do not wait for the restore point that the backup schedule takes before a change to data
+    #[arg(long)]
+    pub no_restore_point: bool,
     /// Fail the release if it makes no progress for this time, as during a long migration
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "30m")]
     pub release_timeout: Duration,
@@ -98,6 +101,81 @@ pub struct Rollback {
     pub dry_run: bool,
     #[command(flatten)]
     pub wait: ReleaseWait,
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  seaworthy stack restore shop --before-release 7
+  seaworthy stack restore shop --at 20m
+  seaworthy stack restore shop --at 2026-12-24T18:30:00Z --volume shop-uploads
+
+The services, secrets, volumes, keys, topics and offsets of the stack go back to a restore point, by
+default the newest one. The stack is down meanwhile. A point of the present is taken first, so a
+restore can be undone. To go back without touching data, use `stack rollback`.")]
+pub struct Restore {
+    /// Name of the stack, which may have been removed
+    pub name: String,
+    /// Use the newest point up to this time in UTC, or from at least this long ago
+    #[arg(long, value_name = "TIME", value_parser = time_or_age, group = "choice")]
+    pub at: Option<TimeOrAge>,
+    /// Use the newest point from before this release
+    #[arg(long, value_name = "N", group = "choice")]
+    pub before_release: Option<u64>,
+    /// Use this point from `stack points`
+    #[arg(long, value_name = "ID", group = "choice")]
+    pub point: Option<u64>,
+    /// Restore only this volume
+    #[arg(long, value_name = "NAME", group = "filter")]
+    pub volume: Option<String>,
+    /// Restore only this topic, such as _stack.shop.kafka.orders
+    #[arg(long, value_name = "NAME", group = "filter")]
+    pub topic: Option<String>,
+    /// Restore only the keys with this prefix, such as _stack/shop/etcd/config/
+    #[arg(long, value_name = "PREFIX", group = "filter")]
+    pub key_prefix: Option<String>,
+    /// Take no point of the present; the restore cannot be undone then
+    #[arg(long)]
+    pub no_restore_point: bool,
+    /// Show what would change, without restoring
+    #[arg(long, conflicts_with_all = ["yes", "detach"])]
+    pub dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    pub yes: bool,
+    /// Return as soon as the restore is submitted
+    #[arg(long)]
+    pub detach: bool,
+    /// How long to wait; the restore continues afterwards
+    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "12h")]
+    pub wait_timeout: Duration,
+    /// End the restore in progress; if it has written data, the stack stays stopped
+    #[arg(long, conflicts_with_all = ["choice", "filter", "dry_run", "detach", "no_restore_point"])]
+    pub abort: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum TimeOrAge {
+    /// Milliseconds since the Unix epoch.
+    Time(u64),
+    Age(Duration),
+}
+
+impl TimeOrAge {
+    pub(super) fn unix_ms(self, now_ms: u64) -> u64 {
+        match self {
+            TimeOrAge::Time(unix_ms) => unix_ms,
+            TimeOrAge::Age(age) => now_ms.saturating_sub(to_millis(age)),
+        }
+    }
+}
+
+fn time_or_age(text: &str) -> Result<TimeOrAge, String> {
+    let time = crate::backups::args::utc(text).map(TimeOrAge::Time);
+    time.or_else(|_| duration(text).map(TimeOrAge::Age))
+        .map_err(|_| {
+            "use a time in UTC, such as 2026-12-24T18:30:00Z, or an age, such as 20m".to_owned()
+        })
 }
 
 #[derive(Clone, Debug, Args)]
@@ -146,6 +224,21 @@ pub enum Stack {
     },
     /// Return all services of a stack to an earlier release
     Rollback(Rollback),
+    /// List the restore points of a stack
+    Points {
+        /// Name of the stack, which may have been removed
+        name: String,
+    },
+    /// Take a restore point of a stack now
+    Backup {
+        /// Name of the stack
+        name: String,
+        /// How long to wait; the cluster continues afterwards
+        #[arg(long, value_name = "TIME", value_parser = duration, default_value = "12h")]
+        wait_timeout: Duration,
+    },
+    /// Return a stack and its data to a restore point
+    Restore(Restore),
     /// Stop the tasks of a stack; its services, releases and volumes are kept
     Stop(Control),
     /// Start a stack that was stopped; jobs do not run again

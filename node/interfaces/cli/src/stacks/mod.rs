@@ -8,6 +8,7 @@ mod git;
 mod missing_dirs;
 mod releases;
 mod replication;
+mod restore;
 mod secrets;
 mod seeds;
 mod usage;
@@ -64,6 +65,9 @@ pub(crate) async fn run(
         Stack::Rollback(options) => {
             return releases::roll_back(&options, remote, output, context).await;
         }
+        Stack::Points { name } => restore::points(&name, remote).await,
+        Stack::Backup { name, wait_timeout } => restore::back_up(&name, wait_timeout, remote).await,
+        Stack::Restore(options) => Box::pin(restore::restore(&options, remote, context)).await,
         Stack::History { name, release } => releases::history(&name, release, remote).await,
         Stack::Export { name, release } => releases::export(&name, release, remote).await,
         Stack::Stop(options) => control(&options, StackAction::Stop, remote, context).await,
@@ -255,7 +259,11 @@ async fn inspect(stack: &str, remote: &Remote) -> Result<CommandOutput, Error> {
         Err(error) if Exit::of(&error) == Exit::NotFound => Default::default(),
         response => response?.0,
     };
-    for (kind, names) in [("topics", &usage.topics), ("keys", &usage.key_prefixes)] {
+    for (kind, names) in [
+        ("topics", &usage.topics),
+        ("keys", &usage.key_prefixes),
+        ("used_by", &usage.foreign_users),
+    ] {
         names.iter().for_each(|name| add(kind, Some(stack), name));
     }
     if owned.is_empty() {

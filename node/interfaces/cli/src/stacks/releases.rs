@@ -12,7 +12,8 @@ use api_types::stacks::{ReleaseSubmitted, RollbackRequest, StackInfo};
 use client::remote::Remote;
 use rt::Instant;
 use serde_json::{Value, json};
-use service::release::{ReleaseInfo, ReleaseStatus, ServiceAction, ServiceChange};
+use service::release::{ReleaseInfo, ReleaseOrigin, ReleaseStatus, ServiceAction, ServiceChange};
+use service::restore::RestoreStatus;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -72,6 +73,15 @@ pub(super) async fn history(
         let phrases = printable(&release.describe_failure().join("; "));
         text += &format!("\nrelease {}: {phrases}\n", release.number);
     }
+    let restore = response.stack.restore.as_ref();
+    if let Some(restore) = restore.filter(|it| it.status != RestoreStatus::Succeeded) {
+        let error = restore.error.as_ref().map(|why| format!(": {why}"));
+        let error = printable(&error.unwrap_or_default()).to_string();
+        text += &format!(
+            "\nrestore of point {}: {}{error}\n",
+            restore.point, restore.status
+        );
+    }
     Ok(CommandOutput::new(json, text))
 }
 
@@ -86,6 +96,7 @@ async fn details(stack: &str, number: u64, remote: &Remote) -> Result<CommandOut
         ("origin", release.describe_origin()),
         ("user", table::or_dash(release.user.as_ref())),
         ("commit", table::or_dash(release.commit.as_ref())),
+        ("restore point", table::or_dash(release.point)),
         ("created", table::time(release.created_ms)),
         ("ended", table::or_dash(release.ended_ms.map(table::time))),
     ];
@@ -261,6 +272,14 @@ fn failure(stack: &str, release: &ReleaseInfo) -> Error {
     if let Some(service) = &failure.service {
         hints.push(format!("see `seaworthy service logs {service} --all`"));
     }
+    let has_changed_data = !failure.held_back.is_empty() || !failure.jobs.is_empty();
+    if has_changed_data && release.origin == ReleaseOrigin::Apply && release.point.is_some() {
+        hints.push(format!(
+            "to undo its changes to data, run \
+             `seaworthy stack restore {stack} --before-release {}`",
+            release.number
+        ));
+    }
     if !failure.held_back.is_empty() {
         hints.push(format!(
             "apply a corrected file; or, if the old image can read the data or you have restored it, run `seaworthy stack rollback {stack}`"
@@ -275,6 +294,7 @@ fn failure(stack: &str, release: &ReleaseInfo) -> Error {
 fn timeout(stack: &str, number: u64, state: Option<&StackInfo>) -> Error {
     let detail = match state {
         None => "its state cannot be read".to_owned(),
+        Some(state) if state.awaits_point => "it is waiting for its restore point".to_owned(),
         Some(state) => {
             let names = [state.waiting_for.as_slice(), state.pending.as_slice()].concat();
             format!("it is waiting for {}", names.join(", "))
@@ -319,6 +339,14 @@ impl<'a> Report<'a> {
         self.adoptions(submitted);
         for change in &submitted.changes {
             self.service(change);
+        }
+
+        if let Some(lacks) = &submitted.point_lacks {
+            let is = if self.is_dry_run { "would be" } else { "is" };
+            self.print(&format!("a restore point {is} taken first\n"));
+            for what in lacks {
+                self.detail(&format!("it lacks {what}"));
+            }
         }
 
         self.release = submitted.release;

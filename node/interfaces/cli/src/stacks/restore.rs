@@ -1,0 +1,300 @@
+//! `stack points`, `stack backup` and `stack restore`.
+
+use crate::services::POLL_INTERVAL;
+use crate::stacks::args::Restore;
+use crate::stacks::of_stack;
+use crate::stacks::releases::{self, Goal};
+use crate::{CommandOutput, Context, Error, Exit, printable, table};
+use api_types::operations::{AbortRestore, ListPoints, RestoreStack, ShowStack, TakePoint};
+use api_types::stacks::{ReleaseSubmitted, RestoreSubmitted, StackInfo, StackRestoreRequest};
+use client::remote::Remote;
+use rt::Instant;
+use serde_json::json;
+use service::release::ServiceAction;
+use service::restore::{RestoreInfo, RestoreScope, RestoreStatus};
+use service::share::format_bytes;
+use std::time::Duration;
+
+/// The manager reads the backup storage before it responds.
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(180);
+
+pub(super) async fn points(stack: &str, remote: &Remote) -> Result<CommandOutput, Error> {
+    let (response, json) = patient(remote).call(of_stack::<ListPoints>(stack)).await?;
+    let now_ms = remote.clock.wall_ms();
+    let rows = response.points.iter().map(|point| {
+        let partial = if point.is_partial {
+            ", without a lost volume"
+        } else {
+            ""
+        };
+        vec![
+            point.id.to_string(),
+            table::time(point.time_ms),
+            table::ago(now_ms, point.time_ms),
+            table::or_dash(point.release),
+            format_bytes(point.added_bytes),
+            format!("{}{partial}", point.reason),
+        ]
+    });
+    let heading = ["point", "time", "age", "release", "added", "reason"];
+    let mut text = table::table(&heading, rows);
+
+    if let Some(newest) = response.points.last().filter(|it| !it.lacks.is_empty()) {
+        text += &format!(
+            "\nnot in the newest point: {}\n",
+            printable(&newest.lacks.join(", "))
+        );
+    }
+    // A removed stack has points, but no record.
+    let state = remote.call(of_stack::<ShowStack>(stack)).await.ok();
+    if let Some(failure) = state.and_then(|(response, _)| response.stack.point_failure) {
+        text += &format!("\nthe last attempt FAILED: {}\n", printable(&failure.error));
+    }
+    Ok(CommandOutput::new(json, text))
+}
+
+pub(super) async fn back_up(
+    stack: &str,
+    timeout: Duration,
+    remote: &Remote,
+) -> Result<CommandOutput, Error> {
+    let deadline = remote.clock.now().plus(timeout);
+    let (requested, _) = remote.call(of_stack::<TakePoint>(stack)).await?;
+
+    loop {
+        let state = poll(stack, deadline, remote).await?;
+        if let Some(point) = state.newest_point.filter(|it| it.id > requested.index.0) {
+            let text = format!("restore point {} of stack {stack} stored\n", point.id);
+            return Ok(CommandOutput::new(json!(point), text));
+        }
+        if !state.is_point_requested {
+            let why = state.point_failure.map(|it| it.error).unwrap_or_default();
+            let message = format!("no restore point of stack {stack} could be taken: {why}");
+            return Err(Error::local(printable(&message), ""));
+        }
+    }
+}
+
+pub(super) async fn restore(
+    options: &Restore,
+    remote: &Remote,
+    context: &Context,
+) -> Result<CommandOutput, Error> {
+    let stack = &options.name;
+    if options.abort {
+        return abort(stack, remote).await;
+    }
+
+    let storage = patient(remote);
+    let mut request = request(options, remote.clock.wall_ms());
+    let (plan, json) = storage
+        .call(of_stack::<RestoreStack>(stack).body(&request))
+        .await?;
+    let description = describe(options, &plan, remote.clock.wall_ms());
+    if options.dry_run {
+        return Ok(CommandOutput::new(json, description));
+    }
+    context.err(&description);
+    if !options.yes {
+        confirm(context)?;
+    }
+
+    // A point that is newer than the preview must not take its place.
+    request = StackRestoreRequest {
+        point: Some(plan.point.id),
+        at_ms: None,
+        before_release: None,
+        dry_run: false,
+        ..request
+    };
+    let (submitted, json) = storage
+        .call(of_stack::<RestoreStack>(stack).body(&request))
+        .await?;
+    if options.detach {
+        return Ok(CommandOutput::new(
+            json,
+            format!("restore of stack {stack} submitted\n"),
+        ));
+    }
+
+    let deadline = remote.clock.now().plus(options.wait_timeout);
+    let id = submitted.place.map_or(0, |place| place.index.0);
+    let restore = wait(stack, id, deadline, remote, context).await?;
+    let undo = restore
+        .undo_point
+        .map(|id| format!("to undo this: seaworthy stack restore {stack} --point {id}"));
+
+    let release = ReleaseSubmitted {
+        release: restore.release,
+        changes: submitted.changes,
+        ..ReleaseSubmitted::default()
+    };
+    let starting = releases::wait(stack, &release, Goal::Ended, deadline, remote, context).await;
+    starting.inspect_err(|_| {
+        context.note(&format!(
+            "the data is restored; {}",
+            undo.clone().unwrap_or_default()
+        ))
+    })?;
+
+    let mut text = format!("stack {stack} restored to point {}\n", restore.point);
+    text.extend(undo.map(|line| line + "\n"));
+    Ok(CommandOutput::new(json!(restore), text))
+}
+
+/// The request for the preview.
+fn request(options: &Restore, now_ms: u64) -> StackRestoreRequest {
+    let volume = options.volume.clone().map(RestoreScope::Volume);
+    let topic = options.topic.clone().map(RestoreScope::Topic);
+    let keys = options.key_prefix.clone().map(RestoreScope::KeyPrefix);
+    StackRestoreRequest {
+        point: options.point,
+        at_ms: options.at.map(|at| at.unix_ms(now_ms)),
+        before_release: options.before_release,
+        scope: volume.or(topic).or(keys).unwrap_or_default(),
+        no_restore_point: options.no_restore_point,
+        dry_run: true,
+    }
+}
+
+fn describe(options: &Restore, plan: &RestoreSubmitted, now_ms: u64) -> String {
+    let point = &plan.point;
+    let mut lines = plan.effects.clone();
+    for change in &plan.changes {
+        match change.action {
+            ServiceAction::Created => {
+                lines.push(format!("service {} is created again", change.name))
+            }
+            ServiceAction::Updated => lines.push(format!(
+                "service {} goes back to its earlier version",
+                change.name
+            )),
+            ServiceAction::Removed => lines.push(format!("service {} is removed", change.name)),
+            _ => {}
+        }
+    }
+    for what in &point.lacks {
+        lines.push(format!("{what} is NOT in this point, and stays as it is"));
+    }
+    if !plan.stops.is_empty() {
+        lines.push(format!("down until then: {}", plan.stops.join(", ")));
+    }
+
+    let mut text = format!(
+        "stack {} goes back to point {} of {} ({} ago, {}):\n",
+        options.name,
+        point.id,
+        table::time(point.time_ms),
+        table::ago(now_ms, point.time_ms),
+        point.reason
+    );
+    text.extend(lines.iter().map(|line| format!("  {}\n", printable(line))));
+    text + if options.no_restore_point {
+        "No point of the present is taken: this CANNOT be undone.\n"
+    } else {
+        "A point of the present is taken first, so this can be undone.\n"
+    }
+}
+
+fn confirm(context: &Context) -> Result<(), Error> {
+    context.err("Restore? [y/N] ");
+    let input = context.read_input()?;
+    match String::from_utf8_lossy(&input).trim() {
+        "y" | "Y" | "yes" => Ok(()),
+        _ => Err(Error::local(
+            "nothing was changed",
+            "to restore without this question, add --yes",
+        )),
+    }
+}
+
+/// Waits until the data is restored, and prints the progress.
+async fn wait(
+    stack: &str,
+    id: u64,
+    deadline: Instant,
+    remote: &Remote,
+    context: &Context,
+) -> Result<RestoreInfo, Error> {
+    let mut seen = RestoreInfo::default();
+    context.note("stopping the tasks, and saving the present ...");
+    loop {
+        let restore = poll(stack, deadline, remote).await?.restore;
+        let Some(restore) = restore.filter(|restore| restore.id == id) else {
+            return Err(Error::local("another restore has replaced this one", ""));
+        };
+        for part in restore.done.iter().skip(seen.done.len()) {
+            context.note(&format!("{part} restored"));
+        }
+
+        let error = printable(restore.error.as_deref().unwrap_or_default());
+        match restore.status {
+            RestoreStatus::Succeeded => return Ok(restore),
+            RestoreStatus::Failed => {
+                let message = format!("stack {stack} was not restored: {error}");
+                return Err(Error::local(
+                    message,
+                    "its data is unchanged, and its tasks start again",
+                ));
+            }
+            RestoreStatus::Aborted => {
+                let message = format!("stack {stack} is only partly restored: {error}");
+                return Err(Error::local(message, way_out(stack, &restore)));
+            }
+            _ if restore.error.is_some() && restore.error != seen.error => {
+                context.note(&format!("retrying: {error}"));
+            }
+            _ => {}
+        }
+        seen = restore;
+    }
+}
+
+async fn abort(stack: &str, remote: &Remote) -> Result<CommandOutput, Error> {
+    remote.call(of_stack::<AbortRestore>(stack)).await?;
+    let (response, _) = remote.call(of_stack::<ShowStack>(stack)).await?;
+    let restore = response.stack.restore.unwrap_or_default();
+
+    let text = match restore.status {
+        RestoreStatus::Aborted => format!(
+            "restore aborted; stack {stack} stays stopped, and may be partly restored\n{}\n",
+            way_out(stack, &restore)
+        ),
+        _ => format!("restore aborted; stack {stack} is unchanged, and starts again\n"),
+    };
+    Ok(CommandOutput::new(json!(restore), text))
+}
+
+fn way_out(stack: &str, restore: &RestoreInfo) -> String {
+    let undo = restore
+        .undo_point
+        .map(|id| format!(" (--point {id} has the data from before)"));
+    format!(
+        "restore it again{}, or accept its data with `seaworthy stack start {stack}`",
+        undo.unwrap_or_default()
+    )
+}
+
+/// The state of a stack after a short pause. It outlasts an election.
+async fn poll(stack: &str, deadline: Instant, remote: &Remote) -> Result<StackInfo, Error> {
+    while remote.clock.now() < deadline {
+        remote.clock.sleep(POLL_INTERVAL).await;
+        match remote.call(of_stack::<ShowStack>(stack)).await {
+            Ok((response, _)) => return Ok(response.stack),
+            Err(error) if Exit::of(&error) == Exit::Unavailable => {}
+            Err(error) => return Err(error),
+        }
+    }
+
+    let hint = format!("the cluster continues; see `seaworthy stack history {stack}`");
+    Err(Error::local(
+        format!("timeout while waiting for stack {stack}"),
+        hint,
+    ))
+}
+
+fn patient(remote: &Remote) -> Remote {
+    let mut remote = remote.clone();
+    remote.timeout = remote.timeout.max(STORAGE_TIMEOUT);
+    remote
+}
