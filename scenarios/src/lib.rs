@@ -371,6 +371,9 @@ pub struct Generated {
     pub greedy: f64,
     /// An API key for one stack that attacks another. Only on whole machines.
     pub hostile: f64,
+    /// A stack that returns to its restore points, beside the two with built-in services. Only on
+    /// whole machines, and in place of `services`, `api`, `backups` and `standby`.
+    pub restores: f64,
     /// Workers can replicate volumes, and the generated stacks use that.
     pub replicated_volumes: f64,
     /// The share of the operator's steps in such runs that convert the volumes of a stack.
@@ -554,6 +557,7 @@ impl Scenario {
             ("generated.webhooks", generated.webhooks),
             ("generated.floating_ip", generated.floating_ip),
             ("generated.builtin", generated.builtin),
+            ("generated.restores", generated.restores),
             ("generated.greedy", generated.greedy),
             ("generated.hostile", generated.hostile),
             ("generated.replicated_volumes", generated.replicated_volumes),

@@ -5,8 +5,8 @@ use super::backups::Operator;
 use super::pruning::{self, Policy};
 use super::storage::{MemoryStorage, entries};
 use super::{run, run_until};
-use crate::cluster::locked;
-use crate::cluster::shell::STORAGE;
+use crate::cluster::shell::{STORAGE, Shell};
+use crate::cluster::{Cluster, locked};
 use crate::planted::MachineBug;
 use crate::run::ending::eventually;
 use crate::run::plan::Plan;
@@ -49,6 +49,20 @@ impl Bucket {
     }
 }
 
+/// Sets a schedule for `storage`, with further `flags`.
+pub(crate) async fn set(
+    cluster: &Cluster,
+    storage: &MemoryStorage,
+    flags: &str,
+) -> Result<(), Failure> {
+    cluster.bucket.set(Some(storage.clone()));
+    let shell = Shell::new(&[cluster], storage.open()).with_variable(KEY_VARIABLE, KEY);
+    let line = format!("backup schedule set {STORAGE} {flags}");
+    eventually(async || run(cluster, &shell, &line).await)
+        .await
+        .map(drop)
+}
+
 #[derive(Clone)]
 pub(super) struct Schedule {
     operator: Rc<Operator>,
@@ -79,10 +93,9 @@ impl Schedule {
             ..operator.policy.get()
         };
         operator.policy.set(policy);
-        source.bucket.set(Some(operator.storage.clone()));
-        let shell = operator.shell().with_variable(KEY_VARIABLE, KEY);
-        let line = format!("backup schedule set {STORAGE} --every {interval_ms}ms {policy}");
-        eventually(async || run(source, &shell, &line).await).await?;
+        // The runs with `restores` have points, and a model of them.
+        let flags = format!("--every {interval_ms}ms {policy} --without-points");
+        set(source, &operator.storage, &flags).await?;
         Ok(Some(Schedule {
             operator: Rc::clone(operator),
             interval_ms,

@@ -37,6 +37,8 @@ pub(crate) struct MemoryStorage {
     objects: Arc<Mutex<Objects>>,
     /// Whether these credentials may delete even in an append-only storage.
     is_pruner: bool,
+    /// Whether no request of this client fails.
+    is_checker: bool,
 }
 
 struct Objects {
@@ -86,12 +88,20 @@ impl MemoryStorage {
         MemoryStorage {
             objects,
             is_pruner: false,
+            is_checker: false,
         }
     }
 
     /// Makes this share of the calls fail from now on.
     pub(crate) fn fail(&self, share: f64) {
         self.objects().failure_share = share;
+    }
+
+    pub(crate) fn without_faults(&self) -> Self {
+        MemoryStorage {
+            is_checker: true,
+            ..self.clone()
+        }
     }
 
     /// Whether the next upload of archived records fails.
@@ -335,7 +345,7 @@ impl MemoryStorage {
             madsim::time::sleep(delay).await;
             let mut objects = storage.objects();
             let share = objects.failure_share;
-            if !objects.rng.random_bool(share) {
+            if storage.is_checker || !objects.rng.random_bool(share) {
                 return effect(&mut objects);
             }
             if objects.rng.random_bool(0.5) {

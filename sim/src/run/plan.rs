@@ -185,6 +185,7 @@ pub struct Generated {
     pub builtin: bool,
     pub greedy: bool,
     pub hostile: bool,
+    pub restores: bool,
     pub replicated_volumes: bool,
 }
 
@@ -454,7 +455,17 @@ impl Plan {
         if machines && machine_operations.is_empty() && !two_versions {
             generated.greedy = draw_apart("plan.greedy", shares.greedy);
             generated.hostile = draw_apart("plan.hostile", shares.hostile);
-            generated.builtin |= generated.greedy;
+            generated.restores = !generated.greedy
+                && freeze.is_none()
+                && draw_apart("plan.restores", shares.restores);
+            generated.builtin |= generated.greedy || generated.restores;
+        }
+        // It has the schedule and the model of volumes to itself.
+        if generated.restores {
+            generated.services = None;
+            generated.api = None;
+            generated.backups = false;
+            generated.standby = false;
         }
         // Generated requests change webhooks, and a standby takes the cluster's place.
         generated.webhooks &= generated.api.is_none() && !generated.standby;

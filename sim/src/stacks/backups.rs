@@ -322,7 +322,7 @@ async fn check_unchanged(
     Ok(())
 }
 
-async fn read_files(
+pub(super) async fn read_files(
     repository: &Repository,
     backup: &Manifest,
     stored: &StoredVolume,

@@ -4,6 +4,7 @@
 //!
 //! - `builtin_shared`: a stack sees a name or a value that it has not written.
 //! - `builtin_lost`: an acknowledged key or record is missing.
+//! - `builtin_not_undone`: a key or record is there that is newer than the restored point.
 //! - `builtin_unreachable`: a container cannot use them after the faults.
 
 use crate::cluster::Cluster;
@@ -54,9 +55,18 @@ pub(crate) struct App {
     stack: &'static str,
     /// Chooses the container, and makes values unique.
     connections: Cell<usize>,
-    /// The acknowledged values.
-    keys: RefCell<BTreeSet<String>>,
-    records: RefCell<BTreeSet<String>>,
+    written: RefCell<Written>,
+    /// All values that were ever acknowledged.
+    history: RefCell<BTreeSet<String>>,
+}
+
+/// What a stack must have, and what it must not have.
+#[derive(Clone, Default)]
+pub(crate) struct Written {
+    keys: BTreeSet<String>,
+    records: BTreeSet<String>,
+    /// Keys and records that a restore has taken back.
+    undone: BTreeSet<String>,
 }
 
 impl Builtins {
@@ -114,9 +124,31 @@ impl App {
             cluster: cluster.clone(),
             stack,
             connections: Cell::default(),
-            keys: RefCell::default(),
-            records: RefCell::default(),
+            written: RefCell::default(),
+            history: RefCell::default(),
         }
+    }
+
+    pub(crate) fn written(&self) -> Written {
+        self.written.borrow().clone()
+    }
+
+    /// No value that was sent so far has a higher number.
+    pub(crate) fn last_number(&self) -> usize {
+        self.connections.get()
+    }
+
+    /// Follows the restore of a point that has `written`, and no value after `last_number`.
+    pub(crate) fn rewind(&self, written: &Written, last_number: usize) {
+        let number_of = |value: &str| value.split([':', ' ']).nth(1)?.parse::<usize>().ok();
+        let history = self.history.borrow();
+        let later = history
+            .iter()
+            .filter(|it| number_of(it) > Some(last_number));
+
+        let mut written = written.clone();
+        written.undone.extend(later.cloned());
+        self.written.replace(written);
     }
 
     async fn run(self: Rc<Self>, done: Arc<AtomicBool>) {
@@ -127,14 +159,15 @@ impl App {
         }
     }
 
-    async fn audit(&self) -> Result<(), Failure> {
+    pub(crate) async fn audit(&self) -> Result<(), Failure> {
         let unreachable = |what: &str| failure!("builtin_unreachable: {what} of {}", self.stack);
         let keys = self.read_keys().await.ok_or_else(|| unreachable("etcd"))?;
         let records = self
             .read_records()
             .await
             .ok_or_else(|| unreachable("kafka"))?;
-        for (found, acknowledged) in [(keys, &self.keys), (records, &self.records)] {
+        let written = self.written();
+        for (found, acknowledged) in [(keys, &written.keys), (records, &written.records)] {
             let own = format!("{}:", self.stack);
             if let Some(other) = found.iter().find(|value| !value.starts_with(&own)) {
                 self.cluster.recorder.fail(failure!(
@@ -142,8 +175,11 @@ impl App {
                     "builtin_shared: {own} reads {other}"
                 ));
             }
-            if let Some(lost) = acknowledged.borrow().difference(&found).next() {
+            if let Some(lost) = acknowledged.difference(&found).next() {
                 return Err(failure!("builtin_lost: {lost}"));
+            }
+            if let Some(later) = written.undone.intersection(&found).next() {
+                return Err(failure!("builtin_not_undone: {later}"));
             }
         }
         Ok(())
@@ -176,7 +212,9 @@ impl App {
         self.cluster
             .recorder
             .sometimes("a container wrote to the built-in etcd");
-        self.keys.borrow_mut().insert(format!("{value} at {key}"));
+        let value = format!("{value} at {key}");
+        self.history.borrow_mut().insert(value.clone());
+        self.written.borrow_mut().keys.insert(value);
         Some(())
     }
 
@@ -272,7 +310,8 @@ impl App {
         self.cluster
             .recorder
             .sometimes("a container wrote to the built-in Kafka");
-        self.records.borrow_mut().insert(value);
+        self.history.borrow_mut().insert(value.clone());
+        self.written.borrow_mut().records.insert(value);
     }
 
     /// The record is not audited.

@@ -11,6 +11,7 @@
 //! `kills` interrupts busy workers, and `reports` checks what the managers record about tasks.
 //! `images` checks what is pulled before a task stops, and what is kept for a failover.
 //! `releases` checks how releases end, and `old_cli` deploys before an upgrade.
+//! `restores` is a workload of its own, for restore points.
 
 mod backups;
 pub(crate) mod builtin;
@@ -22,6 +23,7 @@ mod operator;
 mod releases;
 mod repair;
 mod reports;
+pub(crate) mod restores;
 mod transfers;
 mod users;
 

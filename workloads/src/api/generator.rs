@@ -251,7 +251,7 @@ impl Generator {
                 body["ports"].is_null() && items(&body["volumes"]).iter().all(is_own)
             }
             // They change several services at once. The generated stacks make these requests.
-            Id::ApplyStack | Id::RollBackStack => body["dry_run"] == true,
+            Id::ApplyStack | Id::RollBackStack | Id::RestoreStack => body["dry_run"] == true,
             Id::ControlStack | Id::RemoveStack | Id::RunService => false,
             // The model expects no refusals for a quota. The greedy stack has one.
             Id::SetStackQuotas => false,
