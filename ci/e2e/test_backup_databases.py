@@ -69,12 +69,17 @@ class Database:
         cluster.cli("service exec bank-db -- touch /log/go")
         cluster.cli("backup key > key.txt")
 
-    def back_up(self, cluster):
-        """Returns a number of transactions that were committed before the backup."""
+    def await_commits(self, cluster):
+        """Returns a number of transactions that have been committed, once the load is running."""
         before = self.commits(cluster, "bank-db")
         until("the load commits", lambda: self.commits(cluster, "bank-db") > before + 10, ignore=[Failure])
-        print(cluster.cli(BACKUP))
         return before + 10
+
+    def back_up(self, cluster):
+        """Returns a number of transactions that were committed before the backup."""
+        commits = self.await_commits(cluster)
+        print(cluster.cli(BACKUP))
+        return commits
 
     def check(self, cluster, service, commits):
         assert self.commits(cluster, service) >= commits
@@ -118,12 +123,12 @@ DATABASES = {
 }
 
 
-def cut_power_during_a_backup(cluster):
+def cut_power_during_a_backup(cluster, command=BACKUP):
     """The machine of the database loses power. Replicated volumes fail over meanwhile."""
     machine = cluster[cluster.json("volume inspect bank-db-data")["node"]]
     other = next(other for other in cluster if other is not machine)
     with ThreadPoolExecutor() as pool:
-        pool.submit(other.try_cli, BACKUP)
+        pool.submit(other.try_cli, command)
         time.sleep(random.uniform(0, 3))
         power_off(machine)
         time.sleep(12)
@@ -156,6 +161,24 @@ def test_every_backup_under_load_restores_across_power_cuts_and_prunes(cluster, 
         cluster.cli(f"stack rm {stack}")
         for volume in volumes:
             cluster.cli(f"volume rm {volume}", seconds=30)
+
+
+@pytest.mark.parametrize("kind", ["local", "replicated"])
+@pytest.mark.parametrize("name", DATABASES)
+def test_every_restore_point_under_load_undoes_a_dropped_table(cluster, name, kind):
+    database = DATABASES[name]
+    database.start(cluster, {"x-replicated": kind == "replicated"})
+    os.mkdir("points")
+    cluster.cli(f"backup schedule set --storage {os.path.abspath('points')} --every 30s --keep-last 5 --keep-daily 0s")
+    for number in range(RESTORES):
+        if number % 5 == 2:
+            cut_power_during_a_backup(cluster, "stack backup bank")
+        commits = database.await_commits(cluster)
+        point = cluster.json("stack backup bank")["id"]
+
+        database.sql(cluster, "bank-db", "drop table history;")
+        cluster.cli(f"stack restore bank --point {point} --yes")
+        database.check(cluster, "bank-db", commits)
 
 
 @pytest.mark.parametrize("kind", ["local", "replicated"])
