@@ -153,6 +153,18 @@ impl Fleet {
         let Some(task) = task.filter(|task| task.worker == Some(worker)) else {
             return; // Never assigned to this worker, or already deleted.
         };
+
+        // A worker that could not save the end of a task may run it once more after a restart,
+        // until it has its assignments. That must not replace the recorded outcome.
+        let has_exit = self
+            .task_details
+            .get(&id)
+            .is_some_and(|it| it.exit.is_some());
+        let is_revived = task.state.is_end() && has_exit && !seen.state.is_end();
+        if is_revived && at.feature_level >= base::feature_level::V0_3 {
+            return;
+        }
+
         let moves = task.state.may_become(seen.state);
         if moves {
             task.state = seen.state;

@@ -239,6 +239,15 @@ fn first_final_state_wins_and_its_event_has_the_reason() {
         event.message,
         "web.1 (task 1) failed on w1: exited with code 3: used up its attempts"
     );
+
+    // The worker has restarted from a state that was saved before the end.
+    let mut revived = seen(State::Running);
+    revived.attempts = 2;
+    test.report_as(1, revived);
+    let details = &test.cluster.fleet.task_details[&TaskId(1)];
+    assert_eq!(details.attempts, 1);
+    assert_eq!(details.message, "used up its attempts");
+
     test.report(1, State::Stopped);
     assert_eq!(test.task(1).state, State::Failed);
 }
