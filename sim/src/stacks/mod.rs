@@ -143,10 +143,14 @@ fn follow_states(
                 && let Some(why) = volume.failure.clone()
             {
                 let ends = before.worker.into_iter().chain([transfer.to]);
+                let replica_set = old.fleet.view.replica_set(before);
+                let replicas = replica_set.map(|set| old.fleet.view.replicas(set));
+                let voters = replicas.iter().flatten().filter(|replica| replica.is_voter);
                 let failed = FailedMove {
                     why,
                     at: recorder.now(),
                     hosts: ends.map(|id| old.fleet.view.worker_name(id)).collect(),
+                    voters: voters.map(|replica| replica.worker.name.clone()).collect(),
                 };
                 observed.failed_moves.insert(transfer.copy.0, failed);
             }

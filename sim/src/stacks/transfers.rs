@@ -86,7 +86,8 @@ impl Operator {
             .map(drop)
     }
 
-    /// A move goes on after elections and restarts. Only a lost worker or a bad disk may end it.
+    /// A move goes on after elections and restarts. Only a lost worker or a bad disk may end it: at
+    /// either end, or at so many replicas that the volume has no quorum.
     pub(super) fn check_moves(&self, observed: &Observed) {
         let recorder = &self.cluster.recorder;
         for (id, failed) in &observed.failed_moves {
@@ -95,7 +96,9 @@ impl Operator {
             }
 
             let explains = |host: &String| observed.faults.explains_failover(host, failed.at);
-            let is_excused = failed.hosts.iter().any(explains);
+            let disturbed = failed.voters.iter().filter(|host| explains(host)).count();
+            let lacks_quorum = disturbed > 0 && 2 * disturbed >= failed.voters.len();
+            let is_excused = lacks_quorum || failed.hosts.iter().any(explains);
             recorder.judged("no move is given up", is_excused);
             if !is_excused {
                 recorder.fail(format!("move_given_up: {}", failed.why));

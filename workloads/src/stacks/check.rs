@@ -30,6 +30,8 @@ pub struct FailedMove {
     pub at: Duration,
     /// The machines from which and to which it led.
     pub hosts: Vec<String>,
+    /// The machines of the volume's voting replicas. Empty for a local volume.
+    pub voters: Vec<String>,
 }
 
 impl Observed {
