@@ -201,6 +201,7 @@ pub fn scenario_of(
                 webhooks: plan.generated.webhooks.into(),
                 floating_ip: plan.generated.floating_ip.into(),
                 builtin: plan.generated.builtin.into(),
+                restores: plan.generated.restores.into(),
                 replicated_volumes: plan.generated.replicated_volumes.into(),
                 ..plan.scenario.workload.generated
             },

@@ -131,6 +131,7 @@ fn smaller_cluster(plan: &Plan, offer: Offer<'_>) {
         |plan| &mut plan.generated.builtin,
         |plan| &mut plan.generated.greedy,
         |plan| &mut plan.generated.hostile,
+        |plan| &mut plan.generated.restores,
         |plan| &mut plan.machines,
         |plan| &mut plan.auth,
         |plan| &mut plan.streams,
