@@ -465,7 +465,8 @@ impl Fleet {
 
     /// The worker that has `volume`, or else has or gets one of the `joined` ones.
     fn home_of(&self, volume: &Volume, joined: &BTreeSet<String>) -> Option<&Worker> {
-        let others = joined.iter().filter_map(|name| self.view.volumes.get(name));
+        let others = joined.iter().filter(|name| **name != volume.name);
+        let others = others.filter_map(|name| self.view.volumes.get(name));
         std::iter::once(volume).chain(others).find_map(|volume| {
             let id = volume
                 .transfer

@@ -4,7 +4,7 @@ use super::TestFleet;
 use super::releases::{application, database, service};
 use crate::Command;
 use crate::stack::plan;
-use crate::stack::recovery::{RecoveryChange, RecoveryStep};
+use crate::stack::recovery::{RecoveryChange, RecoveryStep, VolumeShape};
 use cluster_types::backup_schedule::BackupSchedule;
 use service::release::{ReleaseService, ReleaseStatus, StackAction};
 use service::restore::{RestoreScope, RestoreStatus};
@@ -186,6 +186,42 @@ fn a_restore_on_a_mixture_keeps_the_way_back_to_before_both() {
     let restore = test.stack().restore().unwrap();
     assert!(restore.skips_point);
     assert_eq!(restore.info.undo_point, Some(undo_point));
+}
+
+#[test]
+fn a_removed_volume_is_restored_elsewhere_if_the_chosen_worker_dies() {
+    let mut test = TestFleet::deployed();
+    test.submit_restore(RestoreScope::Stack);
+    let attempt = test.begin_attempt();
+    let name = "shop-removed".to_owned();
+    let shape = VolumeShape {
+        name: name.clone(),
+        is_replicated: false,
+        size_bytes: 0,
+        worker: "a".to_owned(),
+    };
+    let saved = RecoveryStep::Saved {
+        has_point: true,
+        volumes: vec![shape],
+    };
+    test.apply_ok(step(attempt, saved));
+    let import = |worker: Option<&str>| Command::VolumeImport {
+        name: name.clone(),
+        worker: worker.map(str::to_owned),
+        replace: true,
+        image_bytes: None,
+    };
+    let transfer = |test: &TestFleet| test.cluster.fleet.view.volumes[&name].transfer;
+
+    test.apply_ok(import(Some("a")));
+    test.apply_ok(Command::VolumeCancel {
+        copy: transfer(&test).unwrap().copy,
+        reason: "its worker has died".to_owned(),
+    });
+    test.down("a");
+
+    test.apply_ok(import(None));
+    assert_eq!(transfer(&test).unwrap().to, test.worker("b").id);
 }
 
 #[test]
