@@ -109,16 +109,25 @@ export function Lifecycle({ name, services, stack }) {
   return html`${buttons}${dialog}`;
 }
 
-function Confirm({ name, stack, action, targets, others, close }) {
+/**
+ * Checks whether the user may operate `services`, so that a dialog can say so before its button is
+ * enabled. Null until that is known; then it has an `error` if the permission is missing.
+ */
+export function usePermission(services) {
   const [check, setCheck] = useState(null);
   useEffect(() => {
-    // All actions need the permission of a removal. It is checked before the button is enabled.
-    const changes = targets.map((service) => ({ type: "remove_service", name: service.name }));
+    // All actions need the permission of a removal.
+    const changes = services.map((service) => ({ type: "remove_service", name: service.name }));
     send("POST", "/v1/check", { body: { changes } }).then(
       () => setCheck({}),
       (error) => setCheck(error.status === 403 ? { error } : {}),
     );
   }, []);
+  return check;
+}
+
+function Confirm({ name, stack, action, targets, others, close }) {
+  const check = usePermission(targets);
   const path = stack ? `/v1/stacks/${encodeURIComponent(stack)}` : `/v1/services/${encodeURIComponent(targets[0].name)}`;
   const run = () => action.run(path, targets[0]);
   return html`
