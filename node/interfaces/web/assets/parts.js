@@ -64,6 +64,18 @@ export function usePoll(read, inputs, pauseMs = 2_000) {
   return result;
 }
 
+/** The `value` or `error` of one request. */
+export function useResponse(request) {
+  const [response, setResponse] = useState({});
+  useEffect(() => {
+    request().then(
+      (value) => setResponse({ value }),
+      (error) => setResponse({ error }),
+    );
+  }, []);
+  return response;
+}
+
 const ROW_PX = 34;
 /** Rows are drawn in blocks of this size, one more above and below the window. */
 const BLOCK_ROWS = 10;

@@ -1,9 +1,9 @@
 // The releases of a stack: how each has ended, what it has changed, and the way back to it.
 
-import { html, useEffect, useState } from "./ui.js";
+import { html, useState } from "./ui.js";
 import { get, send } from "./client.js";
 import { Dialog, Problem } from "./actions.js";
-import { Ago, State, usePoll } from "./parts.js";
+import { Ago, State, useResponse } from "./parts.js";
 
 const STATES = {
   deploying: { word: "deploying", kind: "busy" },
@@ -14,33 +14,12 @@ const STATES = {
 const ORIGINS = { apply: "apply", manual: "manual changes", adopted: "existing services" };
 const SHORT_COMMIT_LEN = 8;
 
-export function Releases({ stack }) {
-  const path = `/v1/stacks/${encodeURIComponent(stack)}`;
-  const { value, error } = usePoll(() => get(`${path}?consistency=local`), [stack]);
-  const [target, setTarget] = useState(null);
-  if (error?.status === 404) return null;
-
-  return html`
-    <section>
-      <h2>Releases</h2>
-      <${Problem} error=${error} />
-      <ol class="releases" aria-label="Releases">
-        ${value?.releases.toReversed().map(
-          (release) => html`<${Release} key=${release.number} ...${{ path, release }} stack=${value}
-            rollBack=${() => setTarget(release.number)} />`,
-        )}
-      </ol>
-      ${target && html`<${Rollback} ...${{ stack, path }} to=${target} close=${() => setTarget(null)} />`}
-    </section>
-  `;
-}
-
-function Release({ path, release, stack, rollBack }) {
+export function Release({ path, release, stack, rollBack }) {
   const [isOpen, setOpen] = useState(false);
   const { number, status, failure } = release;
   const isCurrent = stack.current_release === number;
-  const origin = release.restores ? `rollback to ${release.restores}` : ORIGINS[release.origin];
-  const facts = [origin, release.user && `by ${release.user}`, release.commit?.slice(0, SHORT_COMMIT_LEN)];
+  const commit = release.commit?.slice(0, SHORT_COMMIT_LEN);
+  const facts = [origin(release), release.user && `by ${release.user}`, commit];
 
   // After a failure, a rollback to the current release also returns what was held back.
   const isNewest = stack.releases.at(-1) === release;
@@ -58,11 +37,18 @@ function Release({ path, release, stack, rollBack }) {
           ${canReturn && html`<button aria-label=${`Roll back to release ${number}`} onClick=${rollBack}>Roll back</button>`}
         </span>
       </div>
+      ${isNewest && stack.awaits_point && html`<p class="dim">Waiting for a restore point.</p>`}
       ${waiting.length > 0 && html`<p class="dim">Waiting for ${waiting.join(", ")}.</p>`}
       ${failure && html`<${Failure} ...${failure} hasEnded=${status === "failed"} />`}
       ${isOpen && html`<${StoredChanges} path=${`${path}/releases/${number}`} />`}
     </li>
   `;
+}
+
+function origin(release) {
+  if (release.restores) return `rollback to ${release.restores}`;
+  if (release.origin === "restore") return `restore of point ${release.point}`;
+  return ORIGINS[release.origin];
 }
 
 function Failure({ reason, rolled_back_to: to, held_back: heldBack = {}, jobs, hasEnded }) {
@@ -74,18 +60,6 @@ function Failure({ reason, rolled_back_to: to, held_back: heldBack = {}, jobs, h
   `;
 }
 
-/** The `value` or `error` of one request. */
-function useResponse(request) {
-  const [response, setResponse] = useState({});
-  useEffect(() => {
-    request().then(
-      (value) => setResponse({ value }),
-      (error) => setResponse({ error }),
-    );
-  }, []);
-  return response;
-}
-
 function StoredChanges({ path }) {
   const { value, error } = useResponse(() => get(path));
   return html`<${Problem} error=${error} />${value && html`<${Changes} changes=${value.changes} />`}`;
@@ -94,7 +68,7 @@ function StoredChanges({ path }) {
 /** Variables often hold passwords, and others may see the screen. */
 const withoutValue = (line) => line.replace(/^([-+] env\..*?) = .*/s, "$1 = ••••••");
 
-function Changes({ changes }) {
+export function Changes({ changes }) {
   const [showsValues, setShowsValues] = useState(false);
   const shown = changes.filter((change) => change.action !== "unchanged");
   if (shown.length === 0) return html`<p class="dim">No service changes.</p>`;
@@ -116,12 +90,12 @@ function Changes({ changes }) {
   `;
 }
 
-function Rollback({ stack, path, to, close }) {
+export function Rollback({ name, path, to, close }) {
   const request = (body) => send("POST", `${path}/rollback`, { body: { to, ...body } });
   const { value: plan, error } = useResponse(() => request({ dry_run: true }));
   return html`
-    <${Dialog} title=${`Roll ${stack} back to release ${to}`} verb="Roll back" isDestructive close=${close}
-      run=${plan && (() => request({}))}>
+    <${Dialog} title=${`Roll ${name} back to release ${to}`} verb="Roll back" isDestructive
+      close=${close} run=${plan && (() => request({}))}>
       <p>Restores services, images and configuration. It restores no data, and runs no job again.</p>
       ${plan && html`<${Changes} changes=${plan.changes} />`}
       <${Problem} error=${error} />

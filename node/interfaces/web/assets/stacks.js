@@ -7,7 +7,7 @@ import { Lifecycle } from "./actions.js";
 import { useNodesUsage } from "./charts.js";
 import { Logs } from "./logs.js";
 import { Ago, Facts, Share, State, Table, usePoll } from "./parts.js";
-import { Releases } from "./releases.js";
+import { Timeline } from "./timeline.js";
 import { byName, duration, serviceState, size, wantedTasks } from "./words.js";
 
 const link = (kind, name) => html`<a href=${`#/${kind}/${encodeURIComponent(name)}`}>${name}</a>`;
@@ -106,7 +106,7 @@ export function Stack({ name }) {
     </header>
     <${Table} label="Services" columns=${SERVICE_COLUMNS} items=${services} keyOf=${(service) => service.id}
       empty="This stack has no services." />
-    <${Releases} stack=${name} />
+    <${Timeline} ...${{ name, services }} />
     ${services.length > 0 && html`<${Logs} services=${services} />`}
     <${Volumes} stack=${name} />
   `;

@@ -72,6 +72,14 @@ export function nodeState(node) {
   return { word: status, kind: status === "ready" ? "ok" : "busy" };
 }
 
+export const hasRestoreEnded = ({ status }) => !["saving", "writing"].includes(status);
+
+/** Why a restore point was taken, as `seaworthy stack points` says it. */
+export function pointReason(reason) {
+  if (reason.before_release) return `before release ${reason.before_release}`;
+  return reason === "before_restore" ? "before a restore" : reason;
+}
+
 export const count = (number) => (Number.isFinite(number) ? number.toLocaleString("en") : "unknown");
 
 export const plural = (count, noun, nouns = `${noun}s`) =>

@@ -68,6 +68,8 @@ assets! {
     "/web/overview.js": JAVASCRIPT = "overview.js";
     "/web/services.js": JAVASCRIPT = "services.js";
     "/web/releases.js": JAVASCRIPT = "releases.js";
+    "/web/restore.js": JAVASCRIPT = "restore.js";
+    "/web/timeline.js": JAVASCRIPT = "timeline.js";
     "/web/stacks.js": JAVASCRIPT = "stacks.js";
     "/web/tasks.js": JAVASCRIPT = "tasks.js";
     "/web/nodes.js": JAVASCRIPT = "nodes.js";
