@@ -2,7 +2,7 @@
 // MODULES has playwright-core and axe-core, PID is the worker w4, and screenshots go to DIR.
 
 import { execFileSync } from "node:child_process";
-import { readFileSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 
 const [modules, url, victim, shots] = process.argv.slice(2);
@@ -29,6 +29,7 @@ page.on("pageerror", (error) => check(false, `script error: ${error.message}`));
 // A poll may race with a removal. Any other 404 is a bug, and so is a 403 before the login.
 const removed = new Set();
 let needsLogin = false;
+let isStorageBroken = false;
 const remove = (name) => (removed.add(name), seaworthy("service", "rm", name));
 const json = async (address) => (await fetch(address)).json();
 async function isGone(address) {
@@ -39,6 +40,7 @@ async function isGone(address) {
 }
 page.on("console", async (message) => {
   const [status, address] = [message.text().match(/status of (\d+)/)?.[1], message.location().url];
+  if (status === "409" && isStorageBroken) return;
   const isExpected = status === "403" ? needsLogin : status === "404" && (await isGone(address));
   if (message.type() === "error" && !isExpected) check(false, `console: ${message.text()} ${address}`);
 });
@@ -178,10 +180,12 @@ await confirm("Start");
 const edited = { services: { app: { ...wiki, environment: { THEME: "dark" } } }, volumes: { pages: {} } };
 writeFileSync(`${shots}/compose.yaml`, JSON.stringify(edited));
 seaworthy("apply", "-f", `${shots}/compose.yaml`, "--name", "wiki", "--wait");
-const releases = page.getByRole("list", { name: "Releases" });
+const releases = page.getByRole("list", { name: "Timeline" });
 await releases.getByText("Release 2").waitFor();
 await releases.getByRole("button", { name: "Changes" }).first().click();
 await see("env.THEME");
+await see("Restore points need a backup schedule");
+check((await page.getByRole("alert").count()) === 0, "a missing backup schedule is no error");
 await releases.scrollIntoViewIfNeeded();
 await judge("releases");
 await click("Roll back to release 1");
@@ -367,6 +371,144 @@ await go("what-if/w2");
 await see("Quorum kept");
 await judge("what-if");
 
+// Restore points. The service keeps one note in a volume, and does not stop while `hold` exists.
+const hold = `${process.env.WORK_DIR}/hold`;
+const storage = `${process.env.WORK_DIR}/storage`;
+const notesServer = `
+  const fs = require("fs");
+  const file = process.env.SEAWORTHY_VOLUME_NOTES_DATA + "/note";
+  require("http").createServer((request, response) => {
+    if (request.method === "PUT") fs.writeFileSync(file, request.url.slice(1));
+    response.end(fs.existsSync(file) ? fs.readFileSync(file) : "");
+  }).listen(process.env.PORT);
+  process.on("SIGTERM", () => setInterval(() => fs.existsSync("${hold}") || process.exit(), 50));
+`;
+const notesPort = Number(new URL(url).port) + 70;
+const notesUrl = `http://127.0.0.2:${notesPort}`;
+const writeNote = (note) => fetch(`${notesUrl}/${note}`, { method: "PUT" });
+
+function applyNotes(environment) {
+  const app = {
+    "x-process": true,
+    command: [process.execPath, "-e", notesServer],
+    environment,
+    ports: [`${notesPort}:${notesPort}`],
+    volumes: ["data:/data"],
+    stop_grace_period: "60s",
+  };
+  const compose = { services: { app }, volumes: { data: {} } };
+  writeFileSync(`${shots}/compose.yaml`, JSON.stringify(compose));
+  seaworthy("apply", "-f", `${shots}/compose.yaml`, "--name", "notes", "--wait");
+}
+
+/** Waits until the service runs, and has this note. */
+async function checkNote(expected, what) {
+  const read = async () => (await fetch(notesUrl, { signal: AbortSignal.timeout(2_000) })).text();
+  const deadline = Date.now() + 30_000;
+  let note;
+  while (note !== expected && Date.now() < deadline) {
+    await page.waitForTimeout(200);
+    note = await read().catch((error) => error.message);
+  }
+  check(note === expected, `${what}: the note is "${note}"`);
+}
+
+applyNotes({});
+await checkNote("", "a new volume is empty");
+await writeNote("good");
+mkdirSync(storage);
+seaworthy("backup", "key");
+seaworthy("backup", "schedule", "set", "--storage", storage);
+
+const timeline = page.getByRole("list", { name: "Timeline" });
+const restoreStatus = page.getByRole("status", { name: "Restore" });
+const inDialog = (text) => page.getByRole("dialog").getByText(text).first().waitFor();
+const currentRelease = (number) =>
+  timeline.getByRole("listitem").filter({ hasText: `Release ${number}current` }).waitFor();
+
+await go("stacks/notes");
+await timeline.getByText("periodic").waitFor();
+await confirm("Take a point");
+const manual = timeline.getByRole("listitem").filter({ hasText: "manual" });
+const pointId = (await manual.textContent()).match(/Point (\d+)/)[1];
+
+// The point before a release is younger than the release, but belongs below it.
+await writeNote("bad");
+applyNotes({ THEME: "dark" });
+await timeline.getByText("before release 2").waitFor();
+const order = (await timeline.getByRole("listitem").allTextContents()).join("\n");
+check(
+  /^Release 2.*\n.*before release 2.*\n.*manual.*\n.*periodic.*\nRelease 1/.test(order),
+  "the timeline has releases and points, newest first",
+);
+
+// An aborted restore changes nothing.
+writeFileSync(hold, "");
+await click(`Restore point ${pointId}`);
+await inDialog("volume notes-data loses all later writes");
+await inDialog("Down during the restore: notes-app");
+await inDialog("env.THEME");
+await judge("restore");
+await confirmButton("Restore").click();
+await restoreStatus.getByText("saving the present").waitFor();
+await judge("restoring");
+await confirm("Abort");
+await restoreStatus.getByText("No data was changed").waitFor();
+rmSync(hold);
+await checkNote("bad", "an aborted restore leaves the data");
+
+// A restore brings the data back, and can be undone.
+await click(`Restore point ${pointId}`);
+await confirmButton("Restore").click();
+await restoreStatus.getByText("succeeded").waitFor();
+await timeline.getByText(`restore of point ${pointId}`).waitFor();
+await checkNote("good", "a restore brings the data back");
+await currentRelease(3);
+await judge("timeline");
+await click("Undo");
+await confirmButton("Restore").click();
+await checkNote("bad", "the restore is undone");
+await currentRelease(4);
+
+// Hundreds of periodic points take one row, and the list is not polled.
+let listings = 0;
+const pointsRoute = /\/points\?/;
+await page.route(pointsRoute, async (route) => {
+  listings += 1;
+  const { points } = await (await route.fetch()).json();
+  const periodic = Array.from({ length: 300 }, (_, at) => ({
+    ...points.at(-1),
+    id: 1_000_000 + at,
+    time_ms: Date.now() + at,
+    reason: "periodic",
+    is_partial: at === 299,
+    lacks: ["host path /srv/files"],
+  }));
+  await route.fulfill({ json: { points: [...points, ...periodic] } });
+});
+await page.reload();
+await timeline.getByText("300 periodic points").waitFor();
+check((await timeline.getByRole("listitem").count()) < 15, "periodic points are collapsed");
+await page.waitForTimeout(5_000);
+check(listings === 1, `the points were listed ${listings} time(s) in 5 s`);
+await click("Points");
+await timeline.getByText("Not in this point: host path /srv/files").first().waitFor();
+await shot("periodic-points");
+await page.unroute(pointsRoute);
+
+// Storage that cannot be read is an error, unlike a missing schedule.
+isStorageBroken = true;
+renameSync(storage, `${storage}.away`);
+writeFileSync(storage, "");
+await click("Reload points");
+await page.getByRole("alert").waitFor();
+rmSync(storage);
+renameSync(`${storage}.away`, storage);
+await click("Reload points");
+await page.getByRole("alert").waitFor({ state: "hidden" });
+isStorageBroken = false;
+check(true, "unreadable storage is reported until it is back");
+
 // A large cluster. A second tab gets copies of a real worker and a real task, and the tasks change.
 const large = await browser.newPage({ viewport: { width: 1280, height: 860 } });
 large.setDefaultTimeout(60_000);
@@ -452,6 +594,13 @@ await page.getByRole("link", { name: "later", exact: true }).click();
 await click("Stop");
 await page.getByRole("dialog").getByText("operate").waitFor();
 check(await confirmButton("Stop").isDisabled(), "a reader cannot stop a service, and learns why");
+await page.goto(`${secureUrl}/#/stacks/notes`);
+for (const [button, verb] of [[`Restore point ${pointId}`, "Restore"], ["Take a point", "Take"]]) {
+  await click(button);
+  await inDialog("operate");
+  check(await confirmButton(verb).isDisabled(), `a reader cannot use "${button}", and learns why`);
+  await page.keyboard.press("Escape");
+}
 
 await browser.close();
 console.log(problems.length ? `web: FAILED:\n${problems.join("\n")}` : "web: everything works");
