@@ -6,6 +6,7 @@
 pub mod adopt;
 pub mod archive;
 mod command_lock;
+mod consumers;
 mod cut;
 pub mod fetch;
 pub mod images;

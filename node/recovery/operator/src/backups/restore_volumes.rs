@@ -2,7 +2,7 @@
 
 use super::fetch::find;
 use super::volumes::{check_known, has_lost_its_slot, list_specs};
-use super::{Repository, reason};
+use super::{Repository, consumers, reason};
 use crate::volumes::{Export, ExportMethod, Import};
 use crate::{Progress, local};
 use api_types::Call;
@@ -111,6 +111,15 @@ pub struct Restore<'a> {
     pub progress: Progress<'a>,
 }
 
+/// A copy in a backup, and the volume that gets its files.
+struct Target<'a> {
+    backup: &'a Manifest,
+    stored: &'a StoredVolume,
+    name: &'a str,
+    /// None if the cluster has no such volume.
+    now: Option<&'a VolumeInfo>,
+}
+
 impl Restore<'_> {
     /// Returns what has become of each volume, also of lost ones that the backup lacks.
     ///
@@ -180,29 +189,96 @@ impl Restore<'_> {
             };
             results.insert(name.clone(), Err(why));
         }
+
+        let mut targets = Vec::new();
         for wanted in &wanted {
-            let (source, stored) = newest_copy(&candidates, wanted).expect("its name is known");
+            let (backup, stored) = newest_copy(&candidates, wanted).expect("its name is known");
             let name = self.into.as_ref().unwrap_or(wanted);
-            let now = present.iter().find(|volume| volume.name == *name);
-            let result = Box::pin(self.restore(source, stored, name, now, &specs)).await;
-            results.insert(name.clone(), result.map_err(|error| reason(&error)));
+            targets.push(Target {
+                backup,
+                stored,
+                name,
+                now: present.iter().find(|volume| volume.name == *name),
+            });
+        }
+
+        // Before any import, because the first restored volume may already start a consumer.
+        let mut refusals = Box::pin(self.rewind_consumers(&targets, &specs)).await;
+        for target in &targets {
+            let result = match refusals.remove(target.name) {
+                Some(refusal) => Err(refusal),
+                None => Box::pin(self.restore(target, &specs)).await,
+            };
+            let result = result.map_err(|error| reason(&error));
+            results.insert(target.name.to_owned(), result);
         }
         Ok(results)
     }
 
-    /// Gives the files of `stored` to the volume `name`.
-    async fn restore(
+    /// Returns the volumes that must stay as they are, each with the reason.
+    async fn rewind_consumers(
         &self,
-        manifest: &Manifest,
-        stored: &StoredVolume,
-        name: &str,
-        now: Option<&VolumeInfo>,
+        targets: &[Target<'_>],
         specs: &[Spec],
-    ) -> Result<String, Error> {
+    ) -> BTreeMap<String, Error> {
+        let mut refusals = BTreeMap::new();
+        let mut written_from = None;
+        for target in targets {
+            let is_written = self.kept_on(target).is_none()
+                && target.stored.error.is_none()
+                && !target.now.is_some_and(|now| has_lost_its_slot(now, specs));
+            if !is_written {
+                continue;
+            }
+
+            match self.rewind_consumers_of(target, specs).await {
+                Ok(()) => written_from = Some(target.backup),
+                Err(error) => _ = refusals.insert(target.name.to_owned(), error),
+            }
+        }
+
+        if let Some(backup) = written_from
+            && let Some(warning) = consumers::warn_of_other_groups(self.remote, backup).await
+        {
+            (self.progress)(&warning);
+        }
+        refusals
+    }
+
+    async fn rewind_consumers_of(&self, target: &Target<'_>, specs: &[Spec]) -> Result<(), Error> {
+        let Target {
+            backup, name, now, ..
+        } = *target;
+        let is_in_use = now.is_some_and(|now| !is_lost(now) && !now.tasks.is_empty());
+
+        for stack in consumers::consuming_stacks(name, now, specs, backup) {
+            if consumers::rewind(self.remote, self.repository, backup, &stack, is_in_use).await? {
+                (self.progress)(&format!(
+                    "the consumer groups of stack {stack} go back with volume {name}, and may \
+                     read records again"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// The worker of a volume whose present files stay.
+    fn kept_on<'t>(&self, target: &Target<'t>) -> Option<&'t String> {
+        let now = target.now.filter(|_| !self.replace)?;
+        let has_files = now.copy.is_some() && !is_lost(now);
+        now.node.as_ref().filter(|_| has_files)
+    }
+
+    async fn restore(&self, target: &Target<'_>, specs: &[Spec]) -> Result<String, Error> {
+        let Target {
+            backup: manifest,
+            stored,
+            name,
+            now,
+        } = *target;
         let (backup, replace) = (manifest.object_name(), self.replace);
         let flags = format!("--volume {} --replace", stored.name);
-        let kept = now.filter(|now| now.copy.is_some() && !is_lost(now) && !replace);
-        if let Some(node) = kept.and_then(|now| now.node.as_ref()) {
+        if let Some(node) = self.kept_on(target) {
             // An export that is never read only checks that the files exist.
             return match Export::start(self.remote, name, ExportMethod::Dump, None).await {
                 Ok(_) => Ok(format!("kept as it is on {node}; to overwrite it: {flags}")),
@@ -300,6 +376,6 @@ pub fn newest_copy<'a>(
     (backups.iter().find_map(consistent)).or_else(|| backups.iter().find_map(any))
 }
 
-fn is_lost(volume: &VolumeInfo) -> bool {
+pub(super) fn is_lost(volume: &VolumeInfo) -> bool {
     volume.lost || volume.node_removed
 }
