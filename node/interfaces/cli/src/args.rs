@@ -93,11 +93,15 @@ pub enum Command {
 Examples:
   sudo seaworthy init --systemd
   sudo seaworthy init --address 10.0.0.1 -- --label zone=north
+  sudo seaworthy init --systemd --from-backup --storage /mnt/backups --recovery-key-file key.txt
 
 The machine becomes a manager and also runs tasks. The cluster requires authentication, so the user
 who runs this command gets a context with an API key. To restart the machine, run the command
-again.")]
-    Init(Box<daemons::machine::Machine>),
+again.
+
+With --from-backup, an empty machine replaces a cluster that is lost. If that is interrupted, or a
+part fails (exit code 7 with --systemd), the same command continues.")]
+    Init(Box<daemons::machine::Init>),
     /// Join this machine to a cluster
     #[command(after_help = "\
 To get the full command, run `seaworthy cluster invite` on a manager. Every machine runs tasks. The

@@ -15,7 +15,7 @@ use rt::storage::Storage;
 use rt::{Env, Images, TaskGroup};
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// An output stream.
@@ -104,6 +104,11 @@ pub enum HostCommand {
     },
     /// Create a cluster on this machine, or start the machine again.
     Init(Box<crate::daemons::machine::Machine>),
+    /// Restore a lost cluster on this machine.
+    InitFromBackup {
+        machine: Box<crate::daemons::machine::Machine>,
+        source: Arc<crate::backups::total_loss::Source>,
+    },
     /// Add this machine to a cluster, or start it again.
     Join(Box<crate::daemons::machine::Join>),
     /// Remove this machine from its cluster.

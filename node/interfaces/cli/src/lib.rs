@@ -172,7 +172,7 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         }
         Command::Worker(verb) => return daemons::worker::run(verb, context).await,
         Command::Server(settings) => return daemons::config::serve(&settings, context).await,
-        Command::Init(options) => return context.host(HostCommand::Init(options)).await,
+        Command::Init(options) => return Box::pin(daemons::machine::init(*options, context)).await,
         Command::Join(options) => return context.host(HostCommand::Join(options)).await,
         Command::Leave(options) => return context.host(HostCommand::Leave(options)).await,
         Command::Dev(options) => return context.host(HostCommand::Dev(options)).await,

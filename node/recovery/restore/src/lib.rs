@@ -19,7 +19,7 @@ mod source;
 mod unfinished;
 
 pub use backup::restored::{Created, Replayed};
-pub use procedures::{from_backup, from_directories};
+pub use procedures::{FromBackup, from_backup, from_backup_with_former, from_directories};
 pub use recover::{RecoverySource, compare};
 use replay::Replay;
 pub use unfinished::Unfinished;
@@ -247,7 +247,7 @@ fn begin<R: Rng>(
     Ok(Unfinished {
         created,
         streams: state.streams.clone(),
-        former_streams: before.streams,
+        former: before,
         dirs,
         identity,
         incarnation,

@@ -14,8 +14,18 @@ use base::knobs::Knobs;
 use broker::restore::Restorer;
 use host::datadir::RECOVERY_FILE;
 use rt::{Env, IoThread};
+use state::ClusterState;
 use std::path::PathBuf;
 use stream::backup::RestoredPartition;
+
+/// The result of [`from_backup_with_former`].
+pub struct FromBackup {
+    pub created: Created,
+    pub partitions: Vec<RestoredPartition>,
+    pub replayed: Replayed,
+    /// The last state of the old cluster, including what the new one does not inherit.
+    pub former: ClusterState,
+}
 
 /// Creates a cluster from `backup`, in the data directory of `config`.
 pub async fn from_backup(
@@ -24,6 +34,17 @@ pub async fn from_backup(
     backup: &FetchedBackup,
     adopts_workers: bool,
 ) -> Result<(Created, Vec<RestoredPartition>, Replayed), Error> {
+    let made = from_backup_with_former(env, config, backup, adopts_workers).await?;
+    Ok((made.created, made.partitions, made.replayed))
+}
+
+/// As [`from_backup`], for a caller that takes over from the old cluster.
+pub async fn from_backup_with_former(
+    env: &Env,
+    config: &Config,
+    backup: &FetchedBackup,
+    adopts_workers: bool,
+) -> Result<FromBackup, Error> {
     // The work does not hold the backup: if this command is interrupted, its copy is removed.
     let (config, snapshot) = (config.clone(), backup.snapshot.clone());
     let (files, gap, until) = (backup.log.clone(), backup.gap.clone(), backup.until);
@@ -52,10 +73,16 @@ pub async fn from_backup(
     };
     let thread = env.io_threads.open("restore");
     let (unfinished, replayed) = on_disk(&thread, work).await?;
+    let former = unfinished.former.clone();
     let restorer = unfinished.restorer(&Knobs::default());
     let restorer = download(&thread, &backup.topics, restorer).await?;
     let (created, partitions) = on_disk(&thread, move || finish(restorer, unfinished)).await?;
-    Ok((created, partitions, replayed))
+    Ok(FromBackup {
+        created,
+        partitions,
+        replayed,
+        former,
+    })
 }
 
 /// Compares data directories, and creates a cluster from the best one if `options` allow it. If

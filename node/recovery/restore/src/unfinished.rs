@@ -10,6 +10,7 @@ use control::startup::bootstrap::ClusterIdentity;
 use control::startup::persist_identity;
 use host::datadir::{ALERTS_FILE, DirLock, Dirs, IdentityFile, RECOVERY_FILE, write_identity_file};
 use host::groups::restore::RESTORED_POSITION;
+use state::ClusterState;
 use std::io::ErrorKind;
 use std::path::Path;
 use store::Store;
@@ -18,9 +19,10 @@ use wal::{HardState, Record, SnapshotMark, Wal};
 
 pub struct Unfinished {
     pub created: Created,
-    /// The topics of the new cluster, and as they were in the old one.
+    /// The topics of the new cluster.
     pub streams: Streams,
-    pub former_streams: Streams,
+    /// The last state of the old one.
+    pub former: ClusterState,
     pub(super) dirs: Dirs,
     pub(super) identity: ClusterIdentity,
     pub(super) incarnation: Incarnation,
@@ -35,7 +37,7 @@ impl Unfinished {
         let target = Target {
             dirs: self.dirs.clone(),
             streams: self.streams.clone(),
-            former_streams: self.former_streams.clone(),
+            former_streams: self.former.streams.clone(),
             time_ms: self.created.from.time_ms,
         };
         Restorer::new(target, knobs)

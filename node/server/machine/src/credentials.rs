@@ -36,9 +36,13 @@ impl Login {
 
     /// An admin key from the data directory of this machine's manager.
     pub(super) fn as_admin(record: &Record, now_ms: u64) -> Result<Self, Error> {
+        Login::as_admin_until(record, now_ms + SETUP_TTL_MS)
+    }
+
+    pub(super) fn as_admin_until(record: &Record, expires_ms: u64) -> Result<Self, Error> {
         let own = load(TokenRole::Manager, record)?;
         Ok(Login {
-            key: TokenText(admin_key::create(&own, now_ms + SETUP_TTL_MS).to_string()),
+            key: TokenText(admin_key::create(&own, expires_ms).to_string()),
             authority: Some(own.trust().root.fingerprint()),
         })
     }

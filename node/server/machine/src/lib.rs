@@ -7,6 +7,7 @@
 //! Reading order: this file, the steps; [`record`], what the machine remembers; [`network`], its
 //! address; [`membership`], who becomes a manager and a voter; [`credentials`].
 //! [`preflight`] checks prerequisites; [`relocation`] and [`rejoin`] handle a new address or disk.
+//! [`from_backup`] is `init` after a total loss.
 //! Afterwards the [`Agent`] follows changes of roles, and keeps [`manager_config`] current.
 //!
 //! Processes, routes and the terminal belong to the [`Host`]: the binary, or the simulator.
@@ -17,6 +18,7 @@
 
 mod agent;
 mod credentials;
+mod from_backup;
 mod manager_config;
 mod membership;
 mod network;
@@ -34,6 +36,7 @@ use api_types::Call;
 use api_types::machines::{AgentAction, MachineChange};
 use api_types::operations::{ShowAuth, ShowCluster, ShowNode};
 use api_types::params::{LINEARIZABLE, NODE};
+use backup::fetched::FetchedBackup;
 use base::error::Code;
 use cli::Error;
 use cli::daemons::machine::{Join, Machine, invite, parse_worker_flags};
@@ -42,6 +45,7 @@ use client::remote::Remote;
 use credentials::{Login, check_same_cluster};
 use identity::token::Invitation;
 use identity::{JoinToken, credentials_file};
+use operator::backups::total_loss::Restored;
 use record::Transition;
 use rt::net::BoxFuture;
 use rt::{Env, TaskGroup};
@@ -79,6 +83,14 @@ pub trait Host: Send + Sync {
     /// moves their files aside.
     fn clear_leftovers(&mut self, _dir: &std::path::Path) -> Result<(), Error> {
         Ok(())
+    }
+    /// Creates a cluster from `_backup` in the empty data directory of the machine's manager.
+    fn restore_manager<'a>(
+        &'a self,
+        _: &'a Record,
+        _backup: &'a FetchedBackup,
+    ) -> BoxFuture<'a, Result<Restored, Error>> {
+        Box::pin(async { Err(Error::local("this host cannot restore a backup", "")) })
     }
     /// Starts a node with [`Record::manager_config`] or [`Record::worker_arguments`].
     fn start(&mut self, role: TokenRole, record: &Record) -> Result<(), Error>;
@@ -129,6 +141,7 @@ impl<'a> Setup<'a> {
         Box::pin(async move {
             let mut earlier = Record::load(options, join.is_none())?;
             if let Some(record) = &mut earlier {
+                self.check_not_restoring(record)?;
                 parse_worker_flags(&record.worker_arguments())?;
                 self.relocate(record, Some(options)).await?;
             } else if !options.moved.is_empty() {
@@ -222,45 +235,69 @@ impl<'a> Setup<'a> {
                 return Err(Error::usage(message, INVITE_HINT));
             }
             Some(record) => record,
+            None => self.new_founder(options).await?,
+        };
+        let remote = self.start_founder(&mut record).await?;
+        self.start_first_worker(&mut record, &remote).await?;
+        self.print_invitation(&record, &remote).await?;
+        Ok(record)
+    }
+
+    /// Checks this machine, and returns its record. It saves nothing.
+    async fn new_founder(&self, options: &Machine) -> Result<Record, Error> {
+        let (address, note) = match options.address {
+            Some(given) => (given, None),
             None => {
-                let (address, note) = match options.address {
-                    Some(given) => (given, None),
-                    None => {
-                        let interfaces = self.host.interfaces();
-                        network::choose_founder_address(self.host.own_address(), &interfaces)?
-                    }
-                };
-                let mut record = Record::new(options, &self.host.name(), address, Vec::new())?;
-                network::detect_nat(&self.env, &*self.host, &mut record).await?;
-                self.check_prerequisites(&record, options, None).await?;
-                if let Some(note) = note {
-                    self.host.say(&note);
-                }
-                record
+                let interfaces = self.host.interfaces();
+                network::choose_founder_address(self.host.own_address(), &interfaces)?
             }
         };
+
+        let mut record = Record::new(options, &self.host.name(), address, Vec::new())?;
+        network::detect_nat(&self.env, &*self.host, &mut record).await?;
+        self.check_prerequisites(&record, options, None).await?;
+        if let Some(note) = note {
+            self.host.say(&note);
+        }
+        Ok(record)
+    }
+
+    /// Starts the first manager, and returns an admin's connection to it.
+    async fn start_founder(&mut self, record: &mut Record) -> Result<Remote, Error> {
         parse_worker_flags(&record.worker_arguments())?;
         record.save()?;
         self.host
             .say(&format!("Creating a cluster at {} ...", record.address));
-        self.host.start(TokenRole::Manager, &record)?;
-        let admin = self.admin(&record).await?;
+        self.host.start(TokenRole::Manager, record)?;
+
+        let admin = self.admin(record).await?;
         record.authority = admin.authority.iter().map(ToString::to_string).collect();
         let remote = self.connect(record.endpoints(), &admin);
         self.wait("authentication", || requires_auth(&remote))
             .await?;
-        let token = || credentials::create_worker_token(&record, &remote);
+        Ok(remote)
+    }
+
+    async fn start_first_worker(
+        &mut self,
+        record: &mut Record,
+        remote: &Remote,
+    ) -> Result<(), Error> {
+        let token = || credentials::create_worker_token(record, remote);
         self.wait("a token", token).await?;
-        self.finish(&mut record, &remote, None).await?;
+        self.finish(record, remote, None).await
+    }
+
+    async fn print_invitation(&mut self, record: &Record, remote: &Remote) -> Result<(), Error> {
         let flags = if record.uses_systemd {
             " --systemd"
         } else {
             ""
         };
-        let invited = || invite(TokenRole::Manager, INVITATION_TTL, flags, &remote);
+        let invited = || invite(TokenRole::Manager, INVITATION_TTL, flags, remote);
         let invited = self.wait("an invitation", invited).await?;
         self.host.say(&format!("\n{}", invited.text.trim_end()));
-        Ok(record)
+        Ok(())
     }
 
     async fn join(&mut self, earlier: Option<Record>, join: &Join) -> Result<Record, Error> {

@@ -1,6 +1,7 @@
 //! What a machine remembers of `init` or `join`, and the settings of its nodes that follow from it.
 
 use super::MANAGER_LABEL;
+use crate::from_backup::Progress;
 use crate::manager_config::{self, line};
 use access::TokenRole;
 use api_types::cluster::MemberInfo;
@@ -64,6 +65,9 @@ pub struct Record {
     pub is_removed: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) transition: Option<Transition>,
+    /// Present until all parts of `init --from-backup` have succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) restore: Option<Progress>,
 }
 
 /// What the agent has begun to do with the machine's manager.
@@ -109,6 +113,7 @@ impl Record {
             is_founder: managers.is_empty(),
             is_removed: false,
             transition: None,
+            restore: None,
         };
         for role in [TokenRole::Manager, TokenRole::Worker] {
             let dir = record.node_dir(role);
@@ -186,6 +191,11 @@ impl Record {
                 self.dir.display()
             ),
         ))
+    }
+
+    /// Whether `init --from-backup` has more to do.
+    pub fn is_restoring(&self) -> bool {
+        self.restore.is_some()
     }
 
     pub(super) fn save(&self) -> Result<(), Error> {

@@ -1,6 +1,7 @@
 //! Dispatches what only the Linux build has: the commands that run a node, and its helper
 //! processes.
 
+use crate::machine::Start;
 use crate::{
     data_mount, dev, drill, has_command, helper, init, machine, print_error, restore_env, runtime,
     save_private, server, shim, site_drill, volume_image, volumes, wal, witness, worker, write,
@@ -60,8 +61,12 @@ pub(crate) async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> 
             listen,
             metrics_listen,
         } => witness::run(&data_dir, &listen, metrics_listen.as_deref()).await,
-        HostCommand::Init(options) => machine::run(&options, None).await,
-        HostCommand::Join(join) => machine::run(&join.machine, Some(&join)).await,
+        HostCommand::Init(options) => machine::run(&options, Start::Init).await,
+        HostCommand::InitFromBackup {
+            machine: options,
+            source,
+        } => machine::run(&options, Start::FromBackup(&source)).await,
+        HostCommand::Join(join) => machine::run(&join.machine, Start::Join(&join)).await,
         HostCommand::Leave(options) => machine::leave(&options).await,
         HostCommand::Dev(options) => dev::run(&options).await,
         HostCommand::VolumeImage(image, output) => volume_image::run(image, output).await,

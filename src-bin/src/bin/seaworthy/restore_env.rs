@@ -1,12 +1,16 @@
 //! What the commands that create a cluster need of the operating system.
 
 use crate::os;
+use access::AuthMode;
 use backup::fetched::FetchedBackup;
 use base::config::Config;
-use cli::backups::restore::{failed, recovered, recovery_options, restored};
+use cli::backups::restore::{failed, recovered, recovery_options, report, restored};
 use cli::cluster::args::Recover;
 use cli::{CommandOutput, Error, Exit, Output};
+use operator::backups::total_loss::{KnownStack, Restored};
 use rt::{Env, real};
+use rustix::fs::Mode;
+use rustix::process::umask;
 
 /// The environment of a command that creates a cluster. Other users cannot read its files.
 pub(crate) fn env() -> Result<Env, Error> {
@@ -28,6 +32,48 @@ pub(crate) async fn restore(
         made.map_err(failed)?,
         env.clock.wall_ms(),
     ))
+}
+
+/// The first step of `init --from-backup`.
+pub(crate) async fn restore_for_init(
+    config: &Config,
+    backup: &FetchedBackup,
+) -> Result<Restored, Error> {
+    let env = os::env("restore")?;
+
+    // The worker and its tasks would inherit a mask that stayed.
+    let usual_mask = umask(Mode::RWXG | Mode::RWXO);
+    // An old worker that returns is adopted, learns of its removal, and stops its tasks.
+    let made = restore::from_backup_with_former(&env, config, backup, true).await;
+    umask(usual_mask);
+
+    let made = made.map_err(failed)?;
+    let created = &made.created;
+    if created.auth == AuthMode::Off {
+        return Err(Error::usage(
+            "the cluster of this backup had no authentication, which `init` needs",
+            "move the data directory away, and use `seaworthy backup restore`",
+        ));
+    }
+
+    let stacks = made.former.fleet.stacks.iter().map(|(name, stack)| {
+        let known = KnownStack {
+            id: stack.id,
+            release: stack.current,
+        };
+        (name.clone(), known)
+    });
+    let now_ms = env.clock.wall_ms();
+    Ok(Restored {
+        backup: backup.manifest.object_name(),
+        lost_cluster: created.from.cluster,
+        new_cluster: created.cluster,
+        index: created.from.index,
+        ignores_later_points: false,
+        stacks: stacks.collect(),
+        schedule: made.former.backup_status.schedule.clone(),
+        report: report(backup, created, &made.partitions, &made.replayed, now_ms),
+    })
 }
 
 /// `cluster recover`.

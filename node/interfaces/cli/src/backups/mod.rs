@@ -9,6 +9,7 @@ pub mod restore;
 mod retention;
 mod schedule;
 mod storage;
+pub mod total_loss;
 
 #[cfg(test)]
 mod archive_tests;

@@ -342,7 +342,7 @@ pub(crate) fn adoption(adoption: &Adoption, yes: bool) -> CommandOutput {
     }
     for (worker, dir) in unused {
         text += &format!(
-            "worker {worker} keeps volumes/{dir}, but this cluster does not know it: the volume starts empty (docs/operate/backup.md says how to use the old files)\n"
+            "worker {worker} keeps volumes/{dir}, but this cluster does not know it: the volume starts empty (docs/reference/backups.md says how to use the old files)\n"
         );
     }
     if yes {

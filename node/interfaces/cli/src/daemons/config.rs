@@ -34,7 +34,7 @@ pub async fn serve(server: &Server, context: &Context) -> Result<Exit, Error> {
 }
 
 /// The valid configuration in `file`, or in the file that the environment names.
-pub(crate) fn of_file(file: Option<String>, context: &Context) -> Result<BaseConfig, Error> {
+pub fn of_file(file: Option<String>, context: &Context) -> Result<BaseConfig, Error> {
     let settings = Settings {
         config: file,
         ..Settings::default()

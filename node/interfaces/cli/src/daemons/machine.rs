@@ -2,7 +2,8 @@
 
 use super::worker::{Start, WorkerOptions, worker_options};
 use crate::args::{DEV_PORT_BASE, to_millis};
-use crate::{CommandOutput, Error, table};
+use crate::backups::total_loss::{self, FromBackup};
+use crate::{CommandOutput, Context, Error, Exit, HostCommand, table};
 use access::TokenRole;
 use api_types::Call;
 use api_types::operations::{CreateToken, ShowAuth, ShowCluster};
@@ -13,6 +14,7 @@ use identity::token::Invitation;
 use serde_json::json;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Clone, Debug, Args)]
@@ -51,6 +53,14 @@ pub struct Machine {
 }
 
 #[derive(Clone, Debug, Args)]
+pub struct Init {
+    #[command(flatten)]
+    pub machine: Machine,
+    #[command(flatten)]
+    pub restore: FromBackup,
+}
+
+#[derive(Clone, Debug, Args)]
 pub struct Join {
     /// Address of a manager of the cluster
     #[arg(value_name = "HOST[:PORT]", value_parser = manager_address, requires = "invitation")]
@@ -77,6 +87,17 @@ pub struct Leave {
     /// Data directory
     #[arg(long, value_name = "DIR", default_value = "/var/lib/seaworthy")]
     pub data_dir: PathBuf,
+}
+
+pub(crate) async fn init(options: Init, context: &Context) -> Result<Exit, Error> {
+    let machine = Box::new(options.machine);
+    if !options.restore.from_backup {
+        return context.host(HostCommand::Init(machine)).await;
+    }
+
+    let source = Arc::new(total_loss::open(options.restore, context).await?);
+    let command = HostCommand::InitFromBackup { machine, source };
+    context.host(command).await
 }
 
 /// Creates an invitation, and returns the command that uses it. `flags` are added to the command.

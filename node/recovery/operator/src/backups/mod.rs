@@ -18,6 +18,7 @@ pub mod restore_topic;
 pub mod restore_volumes;
 mod topic_archive;
 pub mod topics;
+pub mod total_loss;
 mod volume_copy;
 pub mod volumes;
 

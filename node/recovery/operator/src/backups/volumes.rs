@@ -145,7 +145,7 @@ pub(super) async fn store(
 }
 
 /// Whether a service backs up only some of its paths, this one among them, after a command.
-fn is_dump(volume: &VolumeInfo, specs: &[Spec]) -> bool {
+pub(super) fn is_dump(volume: &VolumeInfo, specs: &[Spec]) -> bool {
     let users = specs.iter().filter(|spec| spec.backs_up(&volume.name));
     users
         .filter_map(|spec| spec.backup.as_ref())

@@ -8,12 +8,15 @@ mod systemd;
 
 use crate::os::{self, StopSignals};
 use access::TokenRole;
+use backup::fetched::FetchedBackup;
 use cli::access::contexts;
+use cli::backups::total_loss::Source;
 use cli::daemons::machine::{Join, Leave, Machine};
 use cli::daemons::worker::WorkerOptions;
 use cli::{Context, Error, Exit, HostCommand};
 use identity::token::Invitation;
 use machine::{Agent, Host, Interface, Record, Setup, file_error};
+use operator::backups::total_loss::Restored;
 use processes::Processes;
 use rt::net::BoxFuture;
 use rt::{Env, TaskGroup};
@@ -28,25 +31,35 @@ use std::path::Path;
 use std::process::Command;
 use tokio::signal::unix::SignalKind;
 
-/// Runs `init`, or with `join` that command.
-pub(crate) async fn run(options: &Machine, join: Option<&Join>) -> Result<Exit, Error> {
-    let invitation = join.and_then(|join| join.invitation.as_deref());
+/// The command that starts a machine.
+#[derive(Clone, Copy)]
+pub(crate) enum Start<'a> {
+    Init,
+    FromBackup(&'a Source),
+    Join(&'a Join),
+}
+
+pub(crate) async fn run(options: &Machine, start: Start<'_>) -> Result<Exit, Error> {
+    let invitation = match start {
+        Start::Join(join) => join.invitation.as_deref(),
+        Start::Init | Start::FromBackup(_) => None,
+    };
     let invitation = invitation.map(read_invitation).transpose()?;
     let (mut stop, mut quit) = (StopSignals::new()?, os::catch(SignalKind::quit())?);
     let mut host = LocalHost::new(&options.log)?;
     host.invitation = invitation;
     let (ended, worker_signal) = tokio::select! {
         biased; // A requested stop is a clean one, even if something fails now.
-        _ = stop.next() => (Ok(()), Signal::TERM),
-        _ = quit.recv() => (Ok(()), Signal::QUIT),
-        ended = host.run(options, join) => (ended, Signal::TERM),
+        _ = stop.next() => (Ok(Exit::Ok), Signal::TERM),
+        _ = quit.recv() => (Ok(Exit::Ok), Signal::QUIT),
+        ended = host.run(options, start) => (ended, Signal::TERM),
     };
     tokio::select! {
         biased; // After a second signal, the nodes end with this process.
         () = host.processes.stop(worker_signal) => {}
         _ = stop.next() => {}
     }
-    ended.map(|()| Exit::Ok)
+    ended
 }
 
 pub(crate) async fn leave(options: &Leave) -> Result<Exit, Error> {
@@ -141,7 +154,7 @@ impl LocalHost {
         })
     }
 
-    async fn run(&mut self, options: &Machine, join: Option<&Join>) -> Result<(), Error> {
+    async fn run(&mut self, options: &Machine, start: Start<'_>) -> Result<Exit, Error> {
         if options.systemd {
             systemd::check()?;
         }
@@ -154,20 +167,37 @@ impl LocalHost {
             invitation: self.invitation.take(),
             host: self,
         };
-        let result = setup.run(options, join).await;
+        let result = match start {
+            Start::Init => setup.run(options, None).await,
+            Start::FromBackup(source) => setup.run_from_backup(options, source).await,
+            Start::Join(join) => setup.run(options, Some(join)).await,
+        };
+        let is_restore = matches!(start, Start::FromBackup(_));
         let record = result.inspect_err(|_| remove_unused_lock(&options.data_dir, is_new))?;
         if record.uses_systemd {
             self.say("\nIt runs in the background. Its log: journalctl -u 'seaworthy-*'");
-            return Ok(());
+            let has_failed = is_restore && record.is_restoring();
+            return Ok(if has_failed {
+                Exit::CheckFailed
+            } else {
+                Exit::Ok
+            });
         }
         crate::data_mount::remember_machine(&options.data_dir);
         self.say("\nCtrl-C stops Seaworthy on this machine, and Ctrl-\\ also its tasks.");
-        self.say("The same command starts it again; with --systemd, in the background.");
+        let command = if is_restore {
+            "`seaworthy init`"
+        } else {
+            "The same command"
+        };
+        self.say(&format!(
+            "{command} starts it again; with --systemd, in the background."
+        ));
         self.holds_lock = true;
         let (agent, processes) = (self.agent(&record.dir), self.processes.clone());
         tokio::select! {
             biased; // Only the agent ends.
-            () = agent.run(self) => Ok(()),
+            () = agent.run(self) => Ok(Exit::Ok),
             never = processes.supervise() => never,
         }
     }
@@ -225,6 +255,18 @@ impl Host for LocalHost {
 
     fn clear_leftovers(&mut self, dir: &Path) -> Result<(), Error> {
         systemd::clear_leftovers(dir, self.env.clock.wall_ms())
+    }
+
+    fn restore_manager<'a>(
+        &'a self,
+        record: &'a Record,
+        backup: &'a FetchedBackup,
+    ) -> BoxFuture<'a, Result<Restored, Error>> {
+        Box::pin(async move {
+            let file = record.manager_config()?.display().to_string();
+            let config = cli::daemons::config::of_file(Some(file), &self.cli_context())?;
+            crate::restore_env::restore_for_init(&config, backup).await
+        })
     }
 
     fn start(&mut self, role: TokenRole, record: &Record) -> Result<(), Error> {

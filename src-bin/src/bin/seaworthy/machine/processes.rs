@@ -50,6 +50,8 @@ impl Processes {
         let mut command = Command::new(std::env::current_exe().map_err(failed)?);
         // In its own process group: it would receive ^C twice, which ends it at once.
         command.arg(RUN_CHILD).stdin(Stdio::null()).process_group(0);
+        // `init --from-backup` may have been given it, and no node must keep it.
+        command.env_remove("SEAWORTHY_RECOVERY_KEY");
         match role {
             TokenRole::Manager => command
                 .args([

@@ -29,6 +29,43 @@ pub fn restored(
 ) -> CommandOutput {
     let (created, partitions, replayed) = made;
     let loss = Loss::new(backup, replayed.entries, replayed.last_ms, now_ms);
+    let log = describe_loss(backup, &loss, &partitions, &replayed);
+    let mut json = to_json(&created, &partitions);
+    loss.add_to(&mut json);
+    json["archived_entries"] = json!(replayed.entries);
+    json["last_write_ms"] = json!(replayed.last_ms);
+    let mut text =
+        summary(&created, &partitions) + &log + &next_steps(config, &created, &partitions);
+    if !backup.manifest.volumes.is_empty() {
+        let name = backup.manifest.object_name();
+        text += &format!(
+            "Tasks with lost volumes wait. When the workers have joined, run: seaworthy backup restore-volumes {name}\n"
+        );
+    }
+    CommandOutput::new(json, text)
+}
+
+/// What `init --from-backup` says about the state that it has restored.
+pub fn report(
+    backup: &FetchedBackup,
+    created: &Created,
+    partitions: &[RestoredPartition],
+    replayed: &Replayed,
+    now_ms: u64,
+) -> String {
+    let loss = Loss::new(backup, replayed.entries, replayed.last_ms, now_ms);
+    summary(created, partitions)
+        + &describe_loss(backup, &loss, partitions, replayed)
+        + "The data of stacks may be older or newer, as listed above.\n"
+        + &access_warnings(created)
+}
+
+fn describe_loss(
+    backup: &FetchedBackup,
+    loss: &Loss,
+    partitions: &[RestoredPartition],
+    replayed: &Replayed,
+) -> String {
     let mut log = match replayed.entries {
         0 => "The state is that of the backup.\n".to_owned(),
         count => format!(
@@ -48,7 +85,7 @@ pub fn restored(
         );
     }
     let missing = "they were left out, or created after the backup";
-    log += &topics::losses(&partitions, missing);
+    log += &topics::losses(partitions, missing);
     if backup
         .manifest
         .topics
@@ -58,19 +95,7 @@ pub fn restored(
         log += "To restore a topic that this backup skipped from an older one, run in the new \
          cluster: seaworthy backup restore-topic NAME --replace\n";
     }
-    let mut json = to_json(&created, &partitions);
-    loss.add_to(&mut json);
-    json["archived_entries"] = json!(replayed.entries);
-    json["last_write_ms"] = json!(replayed.last_ms);
-    let mut text =
-        summary(&created, &partitions) + &log + &next_steps(config, &created, &partitions);
-    if !backup.manifest.volumes.is_empty() {
-        let name = backup.manifest.object_name();
-        text += &format!(
-            "Tasks with lost volumes wait. When the workers have joined, run: seaworthy backup restore-volumes {name}\n"
-        );
-    }
-    CommandOutput::new(json, text)
+    log
 }
 
 pub fn recovery_options(flags: &Recover) -> RecoveryOptions {
@@ -299,6 +324,11 @@ fn next_steps(config: &Config, created: &Created, partitions: &[RestoredPartitio
     if !created.from.adopts_workers {
         text += "Workers of the old cluster keep their tasks until you run: seaworthy backup adopt --yes\n";
     }
+    text + &access_warnings(created)
+}
+
+fn access_warnings(created: &Created) -> String {
+    let mut text = String::new();
     if !created.api_keys.is_empty() {
         text += "API keys that were revoked after this state are valid again. Revoke them: seaworthy api-key revoke KEY\n";
     }

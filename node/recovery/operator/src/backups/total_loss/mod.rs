@@ -1,0 +1,348 @@
+//! Brings the data of a lost cluster into the one that `init --from-backup` has restored from it.
+//!
+//! 1. While no worker runs: [`TotalLoss::remove_workers`], [`TotalLoss::plan`] and
+//!    [`TotalLoss::prepare`]. These overwrite keys, topics and offsets, so they must never be
+//!    repeated once a task may have started.
+//! 2. With the new worker: [`TotalLoss::restore_files`]. Tasks wait for their lost volumes, and it
+//!    overwrites no files, so it can be repeated at any time.
+//!
+//! The managers cannot do this with `stack restore`, because restore points belong to the cluster
+//! that took them.
+
+mod plan;
+
+pub use plan::Plan;
+
+use super::restore_topic::RestoreTopic;
+use super::restore_volumes::{import, is_lost};
+use super::{Repository, images, point_keys, points, reason};
+use crate::volumes::{Import, of};
+use crate::{Progress, local};
+use api_types::Call;
+use api_types::backup::BackupScheduleRequest;
+use api_types::floating_ips::{FloatingIpRequest, FloatingIpState};
+use api_types::nodes::NodeRole;
+use api_types::operations::{
+    AddFloatingIp, CancelTransfer, ControlStack, CreateVolume, ListFloatingIps, ListNodes,
+    ListVolumes, RemoveNode, SetBackupSchedule, ShowBackupSettings,
+};
+use api_types::params::{ARCHIVE, FLOATING_IP, FORCE, NODE, OF_ROLE, STACK};
+use api_types::stacks::StackActionRequest;
+use api_types::volumes::{ImportRequest, VolumeInfo, VolumeRequest};
+use backup::Manifest;
+use backup::archive::find_newest;
+use backup::fetched::Until;
+use base::error::Code;
+use base::types::{ClusterId, Index};
+use client::remote::{Error, Remote};
+use cluster_types::backup_schedule::BackupSchedule;
+use plan::Origin;
+use serde::{Deserialize, Serialize};
+use service::release::StackAction;
+use service::restore::{key_prefix, topic_prefix};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use worker_protocol::volume::ARCHIVE_END;
+
+/// The managers check the storage before they respond.
+const SCHEDULE_TIMEOUT: Duration = Duration::from_secs(100);
+
+/// What the restore of the manager has found in the state of the lost cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Restored {
+    /// The name of the backup.
+    pub backup: String,
+    pub lost_cluster: ClusterId,
+    pub new_cluster: ClusterId,
+    /// The last entry of the lost cluster that the backup or its archive had.
+    pub index: Index,
+    /// Whether the operator has chosen the backup, perhaps to get away from later data.
+    pub ignores_later_points: bool,
+    pub stacks: BTreeMap<String, KnownStack>,
+    /// The new cluster does not inherit it by itself.
+    pub schedule: Option<BackupSchedule>,
+    /// What was restored and what was lost, for the operator.
+    pub report: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct KnownStack {
+    pub id: u64,
+    /// The last one that succeeded.
+    pub release: Option<u64>,
+}
+
+pub struct TotalLoss<'a> {
+    /// The new cluster.
+    pub remote: &'a Remote,
+    /// The storage of the lost one.
+    pub repository: &'a Repository,
+    pub restored: &'a Restored,
+    pub progress: Progress<'a>,
+}
+
+impl TotalLoss<'_> {
+    /// Removes all workers. The new one must not have started yet.
+    pub async fn remove_workers(&self) -> Result<(), Error> {
+        let call = Call::<ListNodes>::new().with(&OF_ROLE, NodeRole::Worker);
+        for node in self.remote.list(call).await?.0.nodes {
+            // Not the whole machine, because the new manager may have the same name.
+            let call = Call::<RemoveNode>::new().with(&NODE, node.name.as_str());
+            self.remote.send(call.with(&FORCE, true)).await?;
+            (self.progress)(&format!("lost machine {} removed", node.name));
+        }
+        Ok(())
+    }
+
+    /// Does all that must precede the first task.
+    pub async fn prepare(&self, plan: &Plan) -> Result<(), Error> {
+        for stack in &plan.stopped_stacks {
+            self.stop_stack(stack).await?;
+        }
+        for (stack, origin) in &plan.later_points {
+            Box::pin(self.restore_builtins(stack, origin)).await?;
+        }
+        self.create_volumes(plan).await?;
+
+        for (stack, origins) in &plan.rewinds {
+            for origin in origins {
+                let (repository, manifest) = self.read(origin).await?;
+                let repository = repository.as_ref().unwrap_or(self.repository);
+
+                // Topics that came from this point have its offsets already.
+                let is_later = plan.later_points.get(stack) == Some(origin);
+                let info = backup::points::info(&manifest).filter(|_| is_later);
+                let restored = info.map(|info| info.topics).unwrap_or_default();
+                points::rewind_groups(self.remote, repository, &manifest, stack, &restored).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Restores images and volumes, and takes them off the plan. One that fails does not keep the
+    /// others back. Returns a line for each failure.
+    pub async fn restore_files(&self, plan: &mut Plan, empties_missing: bool) -> Vec<String> {
+        let mut failures = Vec::new();
+        for origin in plan.images.clone() {
+            match Box::pin(self.restore_images(&origin)).await {
+                Ok(()) => _ = plan.images.remove(&origin),
+                Err(error) => failures.push(format!("images: {}", reason(&error))),
+            }
+        }
+
+        for (name, origin) in plan.volumes.clone() {
+            match Box::pin(self.restore_volume(&name, &origin)).await {
+                Ok(()) => _ = plan.volumes.remove(&name),
+                Err(error) => failures.push(format!("volume {name}: {}", reason(&error))),
+            }
+        }
+
+        for name in plan.missing_volumes.clone() {
+            match Box::pin(self.empty_volume(&name, empties_missing)).await {
+                Ok(()) => _ = plan.missing_volumes.remove(&name),
+                Err(error) => failures.push(format!("volume {name}: {}", reason(&error))),
+            }
+        }
+        failures
+    }
+
+    /// Enables the floating IPs and DNS names, which a restore disables.
+    pub async fn take_over_addresses(&self) -> Result<(), Error> {
+        let (listed, _) = self.remote.call(Call::<ListFloatingIps>::new()).await?;
+        for ip in listed.floating_ips {
+            if ip.state == FloatingIpState::Disabled {
+                let call = Call::<AddFloatingIp>::new().with(&FLOATING_IP, ip.address.clone());
+                let request = FloatingIpRequest { hook: ip.hook };
+                self.remote.send(call.body(&request)).await?;
+                (self.progress)(&format!("floating IP {} enabled", ip.address));
+            }
+        }
+        Ok(())
+    }
+
+    /// Continues the lost cluster's schedule in `storage`, unless the operator has set another one.
+    pub async fn take_over_schedule(
+        &self,
+        storage: &str,
+        variables: &BTreeMap<String, String>,
+    ) -> Result<(), Error> {
+        let (settings, _) = self.remote.call(Call::<ShowBackupSettings>::new()).await?;
+        let (Some(lost), None) = (&self.restored.schedule, settings.status.schedule) else {
+            return Ok(());
+        };
+
+        let request = BackupScheduleRequest {
+            schedule: BackupSchedule {
+                storage: storage.to_owned(),
+                retention: Some(lost.retention()),
+                keep: 0,
+                without_secrets: false,
+                ..lost.clone()
+            },
+            variables: variables.clone(),
+        };
+        let mut remote = self.remote.clone();
+        remote.timeout = remote.timeout.max(SCHEDULE_TIMEOUT);
+        let call = Call::<SetBackupSchedule>::new().body(&request);
+        remote.send(call).await?;
+
+        (self.progress)(&format!("the backup schedule continues in {storage}"));
+        Ok(())
+    }
+
+    async fn stop_stack(&self, stack: &str) -> Result<(), Error> {
+        let request = StackActionRequest {
+            action: StackAction::Stop,
+        };
+        let call = Call::<ControlStack>::new().with(&STACK, stack);
+        match self.remote.send(call.body(&request)).await {
+            // It has no services, or an unfinished `stack restore` has stopped them.
+            Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => Ok(()),
+            sent => Ok(sent.map(drop)?),
+        }
+    }
+
+    /// Replaces the topics and keys of a stack with those of a point.
+    async fn restore_builtins(&self, stack: &str, origin: &Origin) -> Result<(), Error> {
+        let (repository, manifest) = self.read(origin).await?;
+        let repository = repository.as_ref().unwrap_or(self.repository);
+        let info = backup::points::info(&manifest).unwrap_or_default();
+
+        for topic in &info.topics {
+            let restore = RestoreTopic {
+                remote: self.remote,
+                repository,
+                backup: Some(origin.object.clone()),
+                until: Until::default(),
+                topic: topic.clone(),
+                into: topic.clone(),
+                partition: None,
+                replace: true,
+                stopped_groups: Some(topic_prefix(stack)),
+                progress: &|_| {},
+            };
+            Box::pin(restore.run()).await?;
+        }
+
+        let keys = manifest.point.as_ref().and_then(|it| it.keys.as_ref());
+        point_keys::restore(self.remote, &repository.storage, keys, &key_prefix(stack)).await?;
+
+        if info.keys > 0 || !info.topics.is_empty() {
+            let source = self.describe(&manifest);
+            (self.progress)(&format!("stack {stack}: keys and topics {source}"));
+        }
+        Ok(())
+    }
+
+    /// Gives the volumes that are newer than the restored state their owner.
+    async fn create_volumes(&self, plan: &Plan) -> Result<(), Error> {
+        let present = self.remote.list(Call::<ListVolumes>::new()).await?.0;
+        for (name, origin) in &plan.volumes {
+            if present.volumes.iter().all(|volume| volume.name != *name) {
+                let request = VolumeRequest {
+                    name: name.clone(),
+                    node: None,
+                    stack: origin.stack.clone(),
+                };
+                let call = Call::<CreateVolume>::new().body(&request);
+                self.remote.send(call).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn restore_images(&self, origin: &Origin) -> Result<(), Error> {
+        let (repository, manifest) = self.read(origin).await?;
+        let storage = &repository.as_ref().unwrap_or(self.repository).storage;
+
+        let name = Some(origin.object.clone());
+        for (image, result) in images::restore(self.remote, storage, name, self.progress).await? {
+            match result {
+                Ok(_) => {}
+                Err(why) if manifest.images.configs.contains_key(&image) => {
+                    return Err(local(format!("{image}: {why}")));
+                }
+                // No later attempt would find it.
+                Err(why) => (self.progress)(&format!("WARNING: image {image}: {why}")),
+            }
+        }
+        Ok(())
+    }
+
+    async fn restore_volume(&self, name: &str, origin: &Origin) -> Result<(), Error> {
+        if !self.make_ready_for_import(name).await? {
+            return Ok(());
+        }
+
+        let (repository, manifest) = self.read(origin).await?;
+        let repository = repository.as_ref().unwrap_or(self.repository);
+        let stored = manifest.consistent_volume(name);
+        let stored = stored.ok_or_else(|| local(format!("{} lacks it", origin.object)))?;
+
+        (self.progress)(&format!("restoring volume {name} ..."));
+        let request = ImportRequest::default();
+        import(self.remote, repository, &manifest, stored, name, request).await?;
+        (self.progress)(&format!("volume {name}: {}", self.describe(&manifest)));
+        Ok(())
+    }
+
+    async fn empty_volume(&self, name: &str, is_allowed: bool) -> Result<(), Error> {
+        if !self.make_ready_for_import(name).await? {
+            return Ok(());
+        }
+        if !is_allowed {
+            return Err(local(
+                "no backup or restore point has it, so its tasks wait; to start them without its \
+                 files, add --empty-missing-volumes",
+            ));
+        }
+
+        let mut import = Import::start(self.remote, name, &ImportRequest::default()).await?;
+        let written = import.write(ARCHIVE_END).await;
+        import.finish(written).await?;
+        (self.progress)(&format!(
+            "WARNING: volume {name} starts EMPTY: no backup or restore point has its files"
+        ));
+        Ok(())
+    }
+
+    /// Cancels the import of an interrupted run. Returns false if the volume has files again, or
+    /// the operator has removed it.
+    async fn make_ready_for_import(&self, name: &str) -> Result<bool, Error> {
+        let needs_files = |volume: &VolumeInfo| is_lost(volume) || volume.copy.is_none();
+        let listed = self.remote.list(Call::<ListVolumes>::new()).await?.0;
+        let mut volumes = listed.volumes.into_iter();
+        let Some(volume) = volumes.find(|it| it.name == name).filter(needs_files) else {
+            return Ok(false);
+        };
+
+        if let Some(transfer) = volume.transfer {
+            let call = of::<CancelTransfer>(name).with(&ARCHIVE, transfer.id.0);
+            self.remote.send(call).await?;
+        }
+        Ok(true)
+    }
+
+    /// The manifest of `origin`. With that of a point, the part of the storage that has it.
+    async fn read(&self, origin: &Origin) -> Result<(Option<Repository>, Manifest), Error> {
+        let stack = origin.stack.as_ref();
+        let repository = stack.map(|stack| self.repository.of_stack(stack));
+        let storage = &repository.as_ref().unwrap_or(self.repository).storage;
+
+        let has_name = |manifest: &Manifest| manifest.object_name() == origin.object;
+        let found = find_newest(storage, self.restored.lost_cluster, has_name).await;
+        let missing = || local(format!("cannot read {} in the storage", origin.object));
+        Ok((repository, found.map_err(local)?.ok_or_else(missing)?))
+    }
+
+    fn describe(&self, manifest: &Manifest) -> String {
+        let source = match manifest.point {
+            Some(_) => format!("point {}", manifest.index),
+            None => format!("backup {}", manifest.object_name()),
+        };
+        let age_s = self.remote.clock.wall_ms().saturating_sub(manifest.time_ms) / 1_000;
+        let hours = age_s / 3_600;
+        let minutes = age_s / 60 % 60;
+        format!("restored from {source}, which is {hours}h {minutes}m old")
+    }
+}
