@@ -16,7 +16,7 @@ pub const ACCESS_MAX: usize = 1_000;
 const ACCESS_PREFIX: &str = "access.";
 
 /// Events that report what the cluster does by itself: whole kinds, or their beginnings.
-const NOT_AUDITED: [&str; 21] = [
+const NOT_AUDITED: [&str; 23] = [
     "cluster.clock_changed",
     "task.",
     "node.down",
@@ -34,6 +34,8 @@ const NOT_AUDITED: [&str; 21] = [
     "volume.placed",
     "volume.failover",
     "volume.replicas",
+    "point.stored",
+    "point.failed",
     "keys.shared",
     "broker.registered",
     "partitions.moved",
