@@ -25,6 +25,7 @@ use stream::compaction::Compaction;
 use stream::follow::{Append, Records};
 use stream::offsets::Offsets;
 use stream::restore::{RestoreStep, RestoredOffsets};
+use stream::topics::namespace_of;
 use stream_log::batch;
 use stream_log::records::encode_marker;
 use topics::OFFSETS;
@@ -408,6 +409,16 @@ impl<'a> Upload<'a> {
         let mut groups = stored
             .page(None, vec![source.definition.id], usize::MAX)
             .groups;
+
+        // The groups of another built-in service must not get offsets of this one.
+        let namespaces = namespace_of(&source.definition.name).zip(namespace_of(topic));
+        if let Some((old, new)) = namespaces.filter(|(old, new)| old != new) {
+            groups.retain(|group| group.name.starts_with(old));
+            for group in &mut groups {
+                group.name.replace_range(..old.len(), new);
+            }
+        }
+
         loop {
             let mut offsets = RestoredOffsets {
                 topic_id,
