@@ -25,6 +25,16 @@ pub trait PointReader: Send + Sync {
         point: u64,
         scope: RestoreScope,
     ) -> BoxFuture<'static, Result<Preview, String>>;
+
+    /// The same for a restore as the new stack `copy`. The services of the result are those of the
+    /// point, before they are isolated.
+    fn preview_copy(
+        &self,
+        handle: Handle,
+        stack: String,
+        point: u64,
+        copy: String,
+    ) -> BoxFuture<'static, Result<Preview, String>>;
 }
 
 /// What a restore would do.

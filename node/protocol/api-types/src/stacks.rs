@@ -53,6 +53,10 @@ pub struct ApplyRequest {
     /// For a dry run: the secrets of the stack that will be created before the release.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub new_secrets: Vec<NewSecret>,
+    /// For an isolated copy: the secrets that it gets first, unless it has them, by their original
+    /// names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub copied_secrets: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -120,6 +124,9 @@ pub struct StackRestoreRequest {
     pub before_release: Option<u64>,
     #[serde(skip_serializing_if = "is_default")]
     pub scope: RestoreScope,
+    /// Restores the whole point as a new, isolated stack with this name, and changes nothing else.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy: Option<String>,
     /// Whether it takes no point of the present first. It cannot be undone then.
     #[serde(skip_serializing_if = "is_default")]
     pub no_restore_point: bool,
@@ -178,6 +185,12 @@ pub struct StackInfo {
     pub point_failure: Option<PointFailure>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreInfo>,
+    /// Present if it is an isolated copy: the stack whose restore point it has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<String>,
+    /// Whether it is a copy that was removed, and whose data is being deleted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_discarded: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

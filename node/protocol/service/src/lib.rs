@@ -28,6 +28,7 @@ pub mod container;
 mod failover;
 pub mod graph;
 pub mod grouping;
+pub mod isolation;
 pub mod latency;
 mod mount;
 pub mod names;

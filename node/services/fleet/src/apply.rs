@@ -10,6 +10,7 @@
 mod acme;
 mod breakers;
 mod calendar;
+mod copies;
 mod events;
 mod fitness;
 mod floating_ips;

@@ -500,6 +500,40 @@ pub(crate) fn check_release(
     Ok(())
 }
 
+/// Checks the permissions for a new copy of a stack, which gets volumes also without any service.
+pub(crate) fn check_copy(
+    call: &ApiRequest,
+    cluster: &ClusterState,
+    stack: &str,
+) -> Result<(), Error> {
+    if mode_for(call) != AuthMode::Required {
+        return Ok(());
+    }
+
+    let caller = identify(cluster, call)?;
+    let objects = StackAccess::new(&cluster.fleet, &caller);
+    objects.check_whole_stack(Kind::Service, stack)?;
+    objects.check_whole_stack(Kind::Volume, stack)
+}
+
+/// Checks the permissions to create the secret `name` in `stack`, with the value of `original`.
+pub(crate) fn check_secret_copy(
+    call: &ApiRequest,
+    cluster: &ClusterState,
+    original: &str,
+    name: &str,
+    stack: &str,
+) -> Result<(), Error> {
+    if mode_for(call) != AuthMode::Required {
+        return Ok(());
+    }
+
+    let caller = identify(cluster, call)?;
+    let objects = StackAccess::new(&cluster.fleet, &caller);
+    objects.check_secret_value(original)?;
+    objects.check_creation(Kind::Secret, name, &Some(stack.to_owned()))
+}
+
 /// Checks a specification that the request writes.
 fn check_spec(
     call: &ApiRequest,

@@ -288,6 +288,10 @@ impl<'a> StackAccess<'a> {
         self.check_new(Role::Operate, kind, &NewObject { name, stack })
     }
 
+    pub(super) fn check_whole_stack(&self, kind: Kind, stack: &str) -> Result<(), Error> {
+        self.check_role(Role::Operate, kind, Some(stack), &format!("{stack}-"))
+    }
+
     pub(super) fn may_operate_volume(&self, name: &str) -> bool {
         self.check_name(Role::Operate, Kind::Volume, name).is_ok()
     }

@@ -1,5 +1,6 @@
 //! Stack routes: submit releases, roll back, stop and start; read the history.
 
+mod copy;
 pub(crate) mod restore;
 #[cfg(test)]
 mod tests;
@@ -37,6 +38,10 @@ pub(crate) async fn apply(call: ApiRequest, body: ApplyRequest) -> Result<Releas
     check_options(&body)?;
 
     let stack = call.required(&STACK);
+    if !body.copied_secrets.is_empty() {
+        copy::copy_secrets(&call, &stack, &body.copied_secrets).await?;
+    }
+
     let make_plan = |cluster: &ClusterState| {
         let fleet = &cluster.fleet;
         let options = ApplyOptions {
@@ -152,10 +157,11 @@ fn disguised_objects(fleet: &Fleet) -> impl Iterator<Item = HealthCondition> {
     })
 }
 
-/// One for each stack whose newest release has failed.
+/// One for each stack whose newest release has failed. In a copy, that is the result of a trial.
 fn failed_releases(fleet: &Fleet) -> impl Iterator<Item = HealthCondition> {
     fleet.stacks.iter().filter_map(|(name, stack)| {
-        let newest = stack.newest().filter(|info| info.failure.is_some())?;
+        let newest = stack.newest().filter(|_| stack.copy.is_none());
+        let newest = newest.filter(|info| info.failure.is_some())?;
         let number = newest.number;
         let details = newest.describe_failure().join("; ");
         let message = format!("stack {name}: release {number} has failed: {details}");
@@ -279,6 +285,9 @@ fn check_options(body: &ApplyRequest) -> Result<(), Error> {
             "the release timeout must be 1 to {TIME_MS_MAX} ms"
         )));
     }
+    if body.dry_run && !body.copied_secrets.is_empty() {
+        return Err(invalid("`copied_secrets` is not for a dry run"));
+    }
     if !body.dry_run && !body.new_secrets.is_empty() {
         return Err(invalid(
             "`new_secrets` is only for a dry run: create them first",
@@ -308,5 +317,7 @@ fn stack_info(name: &str, stack: &Stack) -> StackInfo {
         newest_point: recovery.newest_point,
         point_failure: recovery.failure,
         restore: recovery.restore.map(|restore| restore.info),
+        copy_of: stack.copy.as_ref().map(|copy| copy.source.clone()),
+        is_discarded: stack.is_discarded(),
     }
 }

@@ -1,7 +1,7 @@
 //! Routes and health conditions of restore points. The crate `backup-schedule` takes and restores
 //! them.
 
-use super::{check_dry_run, check_level};
+use super::{check_dry_run, check_level, copy};
 use crate::access::{self, caller};
 use crate::cluster::conditions::rough;
 use crate::server::request::{ApiRequest, invalid};
@@ -16,7 +16,7 @@ use fleet::stack::recovery::RecoveryChange;
 use fleet::stack::{Stack, Submission, plan};
 use manager::dry_run::refusal_error;
 use manager_api::points::Preview;
-use service::release::ServiceChange;
+use service::release::{ReleaseService, ServiceChange};
 use service::restore::{PointInfo, PointReason, RestoreScope, RestoreStatus, key_prefix};
 use state::ClusterState;
 
@@ -46,6 +46,10 @@ pub(crate) async fn restore(
 
     let points = visible_points(&call, &cluster).await?;
     let point = choose(&stack, cluster.fleet.stacks.get(&stack), &points, &body)?.clone();
+    if let Some(name) = &body.copy {
+        return Box::pin(copy::restore(&call, name, point, body.dry_run)).await;
+    }
+
     let handle = &call.api.handle;
     let reading =
         handle
@@ -103,6 +107,7 @@ pub(crate) fn conditions(cluster: &ClusterState, now_ms: u64) -> Vec<HealthCondi
         let restore = stack.recovery.restore.as_ref().map(|restore| &restore.info);
         if let Some(restore) = restore.filter(|_| cluster.fleet.has_mixture(name))
             && let Some(error) = &restore.error
+            && stack.copy.is_none()
         {
             let message = match restore.status {
                 RestoreStatus::Aborted => {
@@ -213,15 +218,8 @@ fn check_release(
         RestoreScope::Stack => preview.services.clone(),
         _ => cluster.fleet.services_for_point(&stack),
     };
-    let mut all = Submission {
-        stack: stack.clone(),
-        pending: services.iter().map(|it| it.name().to_owned()).collect(),
-        services,
-        ..Submission::default()
-    };
-    let new_secrets = preview.new_secrets.iter().cloned();
-    let new_secrets = Vec::from_iter(new_secrets.map(|(name, bytes)| NewSecret { name, bytes }));
-    access::check_release(call, cluster, &mut all, &new_secrets)?;
+    let new_secrets = new_secrets(preview);
+    check_permissions(call, cluster, &stack, services, &new_secrets)?;
     if *scope != RestoreScope::Stack {
         return Ok(Vec::new());
     }
@@ -239,12 +237,38 @@ fn check_release(
     Ok(plan.changes)
 }
 
+/// Checks that the caller could apply `services` to `stack`.
+pub(super) fn check_permissions(
+    call: &ApiRequest,
+    cluster: &ClusterState,
+    stack: &str,
+    services: Vec<ReleaseService>,
+    new_secrets: &[NewSecret],
+) -> Result<(), Error> {
+    let mut all = Submission {
+        stack: stack.to_owned(),
+        pending: services.iter().map(|it| it.name().to_owned()).collect(),
+        services,
+        ..Submission::default()
+    };
+    access::check_release(call, cluster, &mut all, new_secrets)
+}
+
+pub(super) fn new_secrets(preview: &Preview) -> Vec<NewSecret> {
+    let secrets = preview.new_secrets.iter().cloned();
+    Vec::from_iter(secrets.map(|(name, bytes)| NewSecret { name, bytes }))
+}
+
 fn check_request(stack: &str, request: &StackRestoreRequest) -> Result<(), Error> {
     let choices = [request.point, request.at_ms, request.before_release];
     if choices.iter().flatten().count() > 1 {
         return Err(invalid(
             "use only one of `point`, `at_ms` and `before_release`",
         ));
+    }
+
+    if request.copy.is_some() && request.scope != RestoreScope::Stack {
+        return Err(invalid("a copy has the whole stack: remove the filter"));
     }
 
     let own = key_prefix(stack);
@@ -270,7 +294,7 @@ async fn commit(call: &ApiRequest, change: RecoveryChange) -> Result<WriteHeader
     call.commit(Command::StackRecovery { name, change }).await
 }
 
-fn conflict(message: String) -> Error {
+pub(super) fn conflict(message: String) -> Error {
     Error::new(Code::Conflict, message)
 }
 

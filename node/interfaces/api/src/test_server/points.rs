@@ -21,4 +21,14 @@ impl PointReader for OnePoint {
     ) -> BoxFuture<'static, Result<Preview, String>> {
         Box::pin(async { Ok(Preview::default()) })
     }
+
+    fn preview_copy(
+        &self,
+        _: Handle,
+        _: String,
+        _: u64,
+        _: String,
+    ) -> BoxFuture<'static, Result<Preview, String>> {
+        Box::pin(async { Ok(Preview::default()) })
+    }
 }

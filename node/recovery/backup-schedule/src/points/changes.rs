@@ -12,6 +12,7 @@ use serde_json::Value;
 use service::release::ReleaseService;
 use service::restore::{RestoreScope, topic_prefix};
 use state::ClusterState;
+use std::collections::BTreeMap;
 
 /// What a restore writes.
 #[derive(Default)]
@@ -27,8 +28,10 @@ pub(super) struct Changes {
     pub(super) secrets: Vec<SecretChange>,
     /// Empty unless the whole stack is restored.
     pub(super) services: Vec<ReleaseService>,
+    /// For a copy: the names of its volumes and topics in the point.
+    pub(super) originals: BTreeMap<String, String>,
     /// The volumes of the stack that stay as they are, because no restored service mounts them.
-    later_volumes: Vec<String>,
+    pub(super) later_volumes: Vec<String>,
 }
 
 pub(super) struct SecretChange {
@@ -66,6 +69,11 @@ impl Changes {
             check_volume(&cluster.fleet, stack, name)?;
         }
         Ok(changes)
+    }
+
+    /// The name that a volume or topic has in the point.
+    pub(super) fn original<'a>(&'a self, name: &'a str) -> &'a str {
+        self.originals.get(name).map_or(name, String::as_str)
     }
 
     /// Refuses while a client outside the stack consumes a topic that would be replaced.
@@ -245,7 +253,7 @@ fn check_scope(stored: &StoredPoint, scope: &RestoreScope) -> Result<(), String>
     ))
 }
 
-fn check_volume(fleet: &Fleet, stack: &str, name: &str) -> Result<(), String> {
+pub(super) fn check_volume(fleet: &Fleet, stack: &str, name: &str) -> Result<(), String> {
     let Some(volume) = fleet.view.volumes.get(name) else {
         return Ok(());
     };
@@ -268,7 +276,7 @@ fn check_volume(fleet: &Fleet, stack: &str, name: &str) -> Result<(), String> {
 }
 
 /// Refuses to write a secret that belongs to others, or that others use.
-fn check_secret(fleet: &Fleet, stack: &str, name: &str) -> Result<(), String> {
+pub(super) fn check_secret(fleet: &Fleet, stack: &str, name: &str) -> Result<(), String> {
     let Some(secret) = fleet.secrets.get(name) else {
         let checked = fleet.check_new_secret(name, Some(stack));
         return checked.map_err(|refused| refused.message);

@@ -5,9 +5,10 @@
 //! of its own while it has an attempt.
 //!
 //! Reading order: [`follow_stacks`]; `take`; `stored`, a point that was read, and `changes`, what
-//! its restore does; `restore`; `reader`, for the API.
+//! its restore does; `restore`; `copy`, a restore under another name; `reader`, for the API.
 
 mod changes;
+mod copy;
 pub(crate) mod reader;
 mod restore;
 mod stored;
@@ -50,7 +51,7 @@ pub(crate) struct Points {
     stack: String,
     /// The whole storage.
     whole: Repository,
-    /// The part of this stack.
+    /// The part of this stack. For a copy: that of its source.
     repository: Repository,
 }
 
@@ -166,14 +167,32 @@ async fn try_attend(jobs: &Jobs, handle: &Handle, stack: &str, term: Term) -> Re
 
     let begin = command(stack, RecoveryChange::Begin { term });
     let (_, outcome) = handle.command(&begin, None).await?;
-    let attempt = attempt_of(&*newest(handle).await?, stack);
+    let cluster = newest(handle).await?;
+    let attempt = attempt_of(&cluster, stack);
     let Some(attempt) = attempt.filter(|attempt| attempt.id == outcome.index) else {
         return Ok(());
     };
 
-    let working = Points::run(jobs, handle, stack, TIMEOUT, move |points| {
-        work(points, attempt)
-    });
+    let copy = cluster
+        .fleet
+        .stacks
+        .get(stack)
+        .and_then(|it| it.copy.clone());
+    drop(cluster);
+    let working = async {
+        match copy {
+            // This needs no storage, so it also works after the schedule was removed.
+            Some(copy) if copy.is_discarded => {
+                let discard = |job| copy::discard(job, stack.to_owned(), attempt);
+                jobs.run(handle, TIMEOUT, discard).await
+            }
+            _ => {
+                let source = copy.map(|copy| copy.source);
+                let work = move |points| work(points, source, attempt);
+                Points::run(jobs, handle, stack, TIMEOUT, work).await
+            }
+        }
+    };
     let result = tokio::select! {
         biased; // The last step ends the attempt, and must not count as a cancellation.
         result = working => result,
@@ -188,7 +207,11 @@ async fn try_attend(jobs: &Jobs, handle: &Handle, stack: &str, term: Term) -> Re
     }
 }
 
-async fn work(points: Points, attempt: Attempt) -> Result<(), String> {
+/// `source` is present if the stack is a copy.
+async fn work(mut points: Points, source: Option<String>, attempt: Attempt) -> Result<(), String> {
+    if let Some(source) = &source {
+        points.repository = points.whole.of_stack(source);
+    }
     let work = Work {
         handle: points.job.handle.clone().fenced_by(attempt.id),
         remote: points.job.connect_fenced(Some(attempt.id)).await?,
@@ -196,7 +219,7 @@ async fn work(points: Points, attempt: Attempt) -> Result<(), String> {
         attempt,
     };
     if attempt.reason == PointReason::BeforeRestore {
-        return Box::pin(restore::run(&work)).await;
+        return Box::pin(restore::run(&work, source.as_deref())).await;
     }
 
     Box::pin(take::run(&work)).await?;

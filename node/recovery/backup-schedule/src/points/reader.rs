@@ -1,12 +1,13 @@
 //! Reads restore points for the API, on any manager.
 
-use super::Points;
 use super::changes::Changes;
 use super::stored::StoredPoint;
+use super::{Points, copy};
 use crate::job::Jobs;
 use manager_api::Handle;
 use manager_api::points::{PointReader, Preview};
 use rt::net::BoxFuture;
+use service::isolation::Isolation;
 use service::restore::{PointInfo, RestoreScope};
 use std::time::Duration;
 
@@ -36,6 +37,18 @@ impl PointReader for Reader {
         let work = move |points| preview(points, point, scope);
         Box::pin(async move { Points::run(&jobs, &handle, &stack, TIMEOUT, work).await })
     }
+
+    fn preview_copy(
+        &self,
+        handle: Handle,
+        stack: String,
+        point: u64,
+        copy: String,
+    ) -> BoxFuture<'static, Result<Preview, String>> {
+        let jobs = self.0.clone();
+        let work = move |points| preview_copy(points, point, copy);
+        Box::pin(async move { Points::run(&jobs, &handle, &stack, TIMEOUT, work).await })
+    }
 }
 
 async fn list(points: Points) -> Result<Vec<PointInfo>, String> {
@@ -54,12 +67,35 @@ async fn preview(points: Points, id: u64, scope: RestoreScope) -> Result<Preview
         .check_consumers(&points.job.connect().await?, stack)
         .await?;
 
-    let new_secrets = changes.secrets.iter().filter(|secret| secret.is_new);
     Ok(Preview {
         effects: changes.describe(&cluster, stack, &stored),
-        new_secrets: new_secrets
-            .map(|it| (it.name.clone(), it.value.len()))
-            .collect(),
+        new_secrets: new_secrets(&changes),
         services: changes.services,
     })
+}
+
+async fn preview_copy(points: Points, id: u64, name: String) -> Result<Preview, String> {
+    let mut stored = StoredPoint::read(&points, id).await?;
+    let cluster = points.job.handle.cluster();
+    copy::check_unused(&cluster, &points.job.connect().await?, &name).await?;
+
+    let isolation = Isolation {
+        source: &points.stack,
+        copy: &name,
+    };
+    let changes = copy::changes(&points, &cluster, &mut stored, isolation).await?;
+    let volumes = changes.volumes.iter().map(|name| format!("volume {name}"));
+    let topics = changes.topics.iter().map(|name| format!("topic {name}"));
+    let created = volumes.chain(topics).map(|what| what + " is created");
+
+    Ok(Preview {
+        effects: created.collect(),
+        new_secrets: new_secrets(&changes),
+        services: stored.definition.services,
+    })
+}
+
+fn new_secrets(changes: &Changes) -> Vec<(String, usize)> {
+    let new = changes.secrets.iter().filter(|secret| secret.is_new);
+    new.map(|it| (it.name.clone(), it.value.len())).collect()
 }

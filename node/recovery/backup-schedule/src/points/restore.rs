@@ -3,7 +3,7 @@
 
 use super::changes::Changes;
 use super::stored::StoredPoint;
-use super::{Work, message, take};
+use super::{Work, copy, message, take};
 use api_types::Call;
 use api_types::operations::DeleteTopic;
 use api_types::params::TOPIC;
@@ -15,7 +15,8 @@ use fleet::{Command, Fleet};
 use operator::backups::restore_topic::RestoreTopic;
 use operator::backups::{images, point_keys, points, restore_volumes};
 use operator::volumes::Import;
-use service::restore::{RestoreScope, RestoreStatus, topic_prefix};
+use service::isolation::Isolation;
+use service::restore::{RestoreScope, RestoreStatus, key_prefix, topic_prefix};
 use std::time::Duration;
 use worker_protocol::volume::ARCHIVE_END;
 
@@ -24,25 +25,40 @@ const STOP_TIMEOUT: Duration = Duration::from_mins(10);
 
 struct Restorer<'a> {
     work: &'a Work,
+    /// Present if the stack is a new copy of that one.
+    source: Option<&'a str>,
     restore: Restore,
     stored: StoredPoint,
     changes: Changes,
 }
 
-pub(super) async fn run(work: &Work) -> Result<(), String> {
+pub(super) async fn run(work: &Work, source: Option<&str>) -> Result<(), String> {
     let stack = &work.points.stack;
     let cluster = work.cluster().await?;
     let restore = cluster.fleet.stacks.get(stack).and_then(|it| it.restore());
     let restore = restore.ok_or("the restore has ended")?.clone();
-    let stored = StoredPoint::read(&work.points, restore.info.point).await?;
+    let mut stored = StoredPoint::read(&work.points, restore.info.point).await?;
 
     // Until now, the tasks could still create topics.
     wait_until_stopped(work, &restore.info.scope).await?;
     let cluster = work.cluster().await?;
-    let changes = Changes::new(&work.points, &cluster, &stored, &restore.info.scope).await?;
+    let changes = match source {
+        None => Changes::new(&work.points, &cluster, &stored, &restore.info.scope).await?,
+        Some(source) => {
+            if restore.info.status == RestoreStatus::Saving {
+                copy::check_unused(&cluster, &work.remote, stack).await?;
+            }
+            let isolation = Isolation {
+                source,
+                copy: stack,
+            };
+            copy::changes(&work.points, &cluster, &mut stored, isolation).await?
+        }
+    };
 
     let restorer = Restorer {
         work,
+        source,
         restore,
         stored,
         changes,
@@ -108,8 +124,10 @@ impl Restorer<'_> {
         let repository = &self.work.points.repository;
         if let Some(prefix) = &changes.key_prefix {
             let keys = self.stored.point.keys.as_ref();
+            let stored_prefix = self.source.map_or_else(|| prefix.clone(), key_prefix);
+            let storage = &repository.storage;
             let restoring =
-                point_keys::restore(&self.work.remote, &repository.storage, keys, prefix);
+                point_keys::restore(&self.work.remote, storage, keys, &stored_prefix, prefix);
             restoring
                 .await
                 .map_err(|error| format!("keys: {}", message(error)))?;
@@ -170,7 +188,12 @@ impl Restorer<'_> {
             ..ImportRequest::default()
         };
         let manifest = &self.stored.manifest;
-        let imported = match manifest.volumes.iter().find(|stored| stored.name == name) {
+        let original = self.changes.original(name);
+        let imported = match manifest
+            .volumes
+            .iter()
+            .find(|stored| stored.name == original)
+        {
             Some(stored) => {
                 let repository = &work.points.repository;
                 restore_volumes::import(&work.remote, repository, manifest, stored, name, request)
@@ -213,6 +236,8 @@ impl Restorer<'_> {
     }
 
     async fn write_topic(&self, name: &str) -> Result<(), String> {
+        let original = self.changes.original(name);
+
         // Partitions that were added since would keep their records and offsets.
         let stored = self
             .stored
@@ -220,7 +245,9 @@ impl Restorer<'_> {
             .topics
             .iter()
             .flat_map(|it| &it.partitions);
-        let stored_count = stored.filter(|partition| partition.topic == name).count();
+        let stored_count = stored
+            .filter(|partition| partition.topic == original)
+            .count();
         let cluster = self.work.handle.cluster();
         let present = cluster.streams.topics.get(name);
         if present.is_some_and(|topic| topic.partitions.len() > stored_count) {
@@ -232,7 +259,7 @@ impl Restorer<'_> {
             repository: &self.work.points.repository,
             backup: Some(self.stored.manifest.object_name()),
             until: Until::default(),
-            topic: name.to_owned(),
+            topic: original.to_owned(),
             into: name.to_owned(),
             partition: None,
             replace: true,

@@ -69,14 +69,16 @@ pub(super) async fn store(
 }
 
 /// Makes the keys below `prefix` those of `part`. It writes only what differs, so it can be
-/// repeated after a failure, and watchers see ordinary events.
+/// repeated after a failure, and watchers see ordinary events. In `part`, these keys begin with
+/// `stored_prefix` instead.
 pub async fn restore(
     remote: &Remote,
     storage: &Storage,
     part: Option<&Part>,
+    stored_prefix: &str,
     prefix: &str,
 ) -> Result<(), Error> {
-    let mut stored = StoredKeys::new(storage, part, prefix);
+    let mut stored = StoredKeys::new(storage, part, stored_prefix, prefix);
     let mut live = LiveKeys::new(remote, prefix);
     let mut batch = Batch::default();
 
@@ -200,14 +202,22 @@ impl<'a> LiveKeys<'a> {
 struct StoredKeys<'a> {
     objects: Option<(TarObjects<'a>, &'a StoredLayer)>,
     prefix: &'a str,
+    /// Replaces `prefix` in the keys that are returned. That keeps their order.
+    new_prefix: &'a str,
     buffer: BytesMut,
 }
 
 impl<'a> StoredKeys<'a> {
-    fn new(storage: &'a Storage, part: Option<&'a Part>, prefix: &'a str) -> Self {
+    fn new(
+        storage: &'a Storage,
+        part: Option<&'a Part>,
+        prefix: &'a str,
+        new_prefix: &'a str,
+    ) -> Self {
         StoredKeys {
             objects: part.map(|part| (part.stored.objects(storage), &part.stored)),
             prefix,
+            new_prefix,
             buffer: BytesMut::new(),
         }
     }
@@ -217,9 +227,10 @@ impl<'a> StoredKeys<'a> {
             return Ok(None);
         };
         loop {
-            while let Some(entry) = decode(&mut self.buffer) {
-                if entry.0.starts_with(self.prefix.as_bytes()) {
-                    return Ok(Some(entry));
+            while let Some((key, value)) = decode(&mut self.buffer) {
+                if let Some(rest) = key.strip_prefix(self.prefix.as_bytes()) {
+                    let key = [self.new_prefix.as_bytes(), rest].concat();
+                    return Ok(Some((key.into(), value)));
                 }
             }
             match objects.read(&stored.archive).await.map_err(local)? {

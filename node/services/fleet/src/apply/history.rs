@@ -173,7 +173,7 @@ impl Fleet {
         if names.is_empty() && !self.stacks.contains_key(stack) {
             return no_such_stack(stack);
         }
-        if self.is_restoring(stack) {
+        if self.is_restoring(stack) && !self.is_copy(stack) {
             self.check_restored(stack)?;
         }
 
@@ -181,8 +181,12 @@ impl Fleet {
             self.remove_stack_service(stack, &name, at);
         }
         self.remove_runs(stack, at);
-        self.forget_stack(stack);
-        let message = format!("stack {stack} removed, with its releases; its volumes are kept");
+        let message = if self.discard_copy(stack, at) {
+            format!("stack {stack} removed; it was a copy, so its data is deleted")
+        } else {
+            self.forget_stack(stack);
+            format!("stack {stack} removed, with its releases; its volumes are kept")
+        };
         self.emit("stack.removed", EventSubject::default(), message, at);
         Ok(CommandResult::Nothing)
     }
@@ -347,7 +351,7 @@ impl Fleet {
         }
     }
 
-    fn forget_stack(&mut self, stack: &str) {
+    pub(super) fn forget_stack(&mut self, stack: &str) {
         let history = self
             .stacks
             .get(stack)

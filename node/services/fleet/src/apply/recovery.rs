@@ -55,6 +55,19 @@ impl Fleet {
                 };
                 self.submit_restore(stack, *stack_id, info, *skips_point, at)?;
             }
+            RecoveryChange::SubmitCopy {
+                source,
+                point,
+                user,
+            } => {
+                let info = RestoreInfo {
+                    id: at.index,
+                    point: *point,
+                    user: user.clone(),
+                    ..RestoreInfo::default()
+                };
+                self.submit_copy(stack, source, info, at)?;
+            }
             RecoveryChange::Abort => self.abort_restore(stack, at)?,
             RecoveryChange::Begin { term } if *term != at.term => {
                 return refuse(Refusal::Conflict, "another manager leads now");
@@ -86,6 +99,7 @@ impl Fleet {
 
     fn request_point(&mut self, stack: &str, at: EntryContext) -> Result<(), Refused> {
         self.known_stack(stack)?;
+        self.check_not_a_copy(stack)?;
         self.check_restored(stack)?;
 
         let recovery = &mut self.stack_mut(stack).recovery;
@@ -168,7 +182,7 @@ impl Fleet {
         Ok(())
     }
 
-    fn give_up_restore(&mut self, stack: &str, error: String, at: EntryContext) {
+    pub(super) fn give_up_restore(&mut self, stack: &str, error: String, at: EntryContext) {
         let message = format!("restore of stack {stack} failed: {error}");
         if self.has_mixture(stack) {
             self.cancel_imports(stack, at);
@@ -188,9 +202,12 @@ impl Fleet {
         now_ms: u64,
         at: EntryContext,
     ) -> Result<(), Refused> {
-        let restore = self.known_stack(stack)?.restore();
+        let record = self.known_stack(stack)?;
+        let is_discarded = record.is_discarded();
+        let restore = record.restore();
         match (step, restore.map(|restore| restore.info.status)) {
             (RecoveryStep::Fail(error), _) => self.fail_attempt(stack, attempt, error, now_ms, at),
+            (RecoveryStep::Discarded, None) if is_discarded => self.forget_copy(stack, at)?,
             (RecoveryStep::Stored, None) => self.end_point(stack, attempt, now_ms, at),
             (RecoveryStep::Saved { has_point, volumes }, Some(RestoreStatus::Saving)) => {
                 self.create_missing_volumes(stack, volumes, at)?;
@@ -270,8 +287,11 @@ impl Fleet {
         let is_awaited = record.urgent_work() == Some(attempt.reason);
         let gives_up = is_awaited && earlier + 1 >= ATTEMPTS_MAX;
         let status = record.restore().map(|restore| restore.info.status);
+        // A copy has no data that a failure could leave in a mixture.
+        let may_fail =
+            status.is_some_and(|it| it == RestoreStatus::Saving || record.copy.is_some());
         match attempt.reason {
-            PointReason::BeforeRestore if gives_up && status == Some(RestoreStatus::Saving) => {
+            PointReason::BeforeRestore if gives_up && may_fail => {
                 self.give_up_restore(stack, error, at);
             }
             PointReason::BeforeRestore => {

@@ -85,6 +85,7 @@ impl Fleet {
         }
         if at.feature_level >= feature_level::V0_3 {
             self.check_borrowed(spec, old.map(|old| &**old))?;
+            self.check_isolated(spec)?;
         }
 
         let is_new = |mount: &&Mount| old.is_none_or(|old| !old.volumes.contains(mount));

@@ -48,6 +48,9 @@ pub struct Stack {
     pub progress: Option<Progress>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub recovery: Recovery,
+    /// Present if this is an isolated copy of another stack.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<recovery::StackCopy>,
 }
 
 /// What is left to do for the newest release, or for its rollback.

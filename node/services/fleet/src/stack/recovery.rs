@@ -25,7 +25,9 @@ use serde::{Deserialize, Serialize};
 use service::builtin::Builtin;
 use service::networks::may_reach;
 use service::release::{ReleaseService, ServiceAction, ServiceChange};
-use service::restore::{NewestPoint, PointFailure, PointReason, RestoreInfo, RestoreScope};
+use service::restore::{
+    NewestPoint, PointFailure, PointReason, RestoreInfo, RestoreScope, RestoreStatus,
+};
 use service::spec::RestartCondition;
 use service::{Spec, is_default};
 use std::collections::BTreeSet;
@@ -59,8 +61,19 @@ pub struct Recovery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
     pub id: u64,
-    /// [`PointReason::BeforeRestore`] stands for all steps of a restore.
+    /// [`PointReason::BeforeRestore`] stands for all steps of a restore, and for the deletion of a
+    /// copy.
     pub reason: PointReason,
+}
+
+/// A copy has no restore points, and no restore but the one that has created it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StackCopy {
+    /// The stack whose point it has restored.
+    pub source: String,
+    /// Whether it was removed, and the leader is deleting its data.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_discarded: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -93,6 +106,12 @@ pub enum RecoveryChange {
         user: Option<String>,
         skips_point: bool,
     },
+    /// Creates the stack as an isolated copy of `source`.
+    SubmitCopy {
+        source: String,
+        point: u64,
+        user: Option<String>,
+    },
     Abort,
     /// Begins an attempt at the most urgent work. Refused from the leader of another term.
     Begin {
@@ -121,6 +140,8 @@ pub enum RecoveryStep {
     Wrote(String),
     /// All data is restored. Without a release, the stopped services start as they are.
     Finish(Option<Box<Submission>>),
+    /// The data of a removed copy is deleted. Removes its secrets, and the stack.
+    Discarded,
     /// Ends the attempt.
     Fail(String),
 }
@@ -153,10 +174,15 @@ impl Stack {
         restore.filter(|restore| !restore.info.status.has_ended())
     }
 
+    /// See [`StackCopy::is_discarded`].
+    pub fn is_discarded(&self) -> bool {
+        self.copy.as_ref().is_some_and(|copy| copy.is_discarded)
+    }
+
     /// The work that somebody waits for, if any.
     pub fn urgent_work(&self) -> Option<PointReason> {
         let progress = self.progress.as_ref();
-        if self.restore().is_some() {
+        if self.restore().is_some() || self.is_discarded() {
             Some(PointReason::BeforeRestore)
         } else if progress.is_some_and(|progress| progress.awaits_point) {
             let release = self.newest()?;
@@ -207,7 +233,7 @@ impl Fleet {
     pub fn point_interval_ms(&self, name: &str, schedule: Option<&BackupSchedule>) -> Option<u64> {
         let interval_ms = schedule?.point_interval_ms?;
         let stack = self.stacks.get(name)?;
-        if stack.history.is_empty() || self.has_mixture(name) {
+        if stack.history.is_empty() || stack.copy.is_some() || self.has_mixture(name) {
             return None;
         }
 
@@ -255,6 +281,7 @@ impl Fleet {
         // The volumes of a first release may have been seeded, but that is nothing to return to.
         self.stack_services(stack).next().is_some()
             && self.has_data(stack)
+            && !self.is_copy(stack)
             && submission.written().filter(is_changed).any(may_change_data)
     }
 
@@ -368,6 +395,7 @@ impl Fleet {
 
     /// Refuses a restore that would interrupt what its caller has not asked to interrupt.
     pub fn check_restore(&self, stack: &str, scope: &RestoreScope) -> Result<(), Refused> {
+        self.check_not_a_copy(stack)?;
         for user in self.restore_users(stack, scope) {
             let spec = &user.current.spec;
             if spec.stack.as_deref() != Some(stack) && !spec.stopped && !user.removing {
@@ -416,6 +444,8 @@ impl Fleet {
     pub(crate) fn check_restored(&self, stack: &str) -> Result<(), Refused> {
         let message = if self.is_restoring(stack) {
             format!("stack {stack} is being restored: wait, or run `stack restore {stack} --abort`")
+        } else if self.stacks.get(stack).is_some_and(is_unusable_copy) {
+            format!("stack {stack} is an incomplete or removed copy: run `stack rm {stack}`")
         } else if self.has_mixture(stack) {
             format!(
                 "stack {stack} is only partly restored: restore it again, or accept its data with \
@@ -425,6 +455,18 @@ impl Fleet {
             return Ok(());
         };
         refuse(Refusal::Conflict, message)
+    }
+
+    pub(crate) fn check_not_a_copy(&self, stack: &str) -> Result<(), Refused> {
+        if self.is_copy(stack) {
+            let message = format!("stack {stack} is an isolated copy, which has no restore points");
+            return refuse(Refusal::Conflict, message);
+        }
+        Ok(())
+    }
+
+    pub fn is_copy(&self, stack: &str) -> bool {
+        self.stacks.get(stack).is_some_and(|it| it.copy.is_some())
     }
 
     pub fn is_restoring(&self, stack: &str) -> bool {
@@ -504,4 +546,10 @@ impl Fleet {
             }
         }
     }
+}
+
+fn is_unusable_copy(stack: &Stack) -> bool {
+    let restore = stack.recovery.restore.as_ref();
+    let is_complete = restore.is_some_and(|it| it.info.status == RestoreStatus::Succeeded);
+    stack.copy.is_some() && !is_complete || stack.is_discarded()
 }

@@ -6,6 +6,8 @@ use crate::Command;
 use crate::stack::plan;
 use crate::stack::recovery::{RecoveryChange, RecoveryStep, VolumeShape};
 use cluster_types::backup_schedule::BackupSchedule;
+use service::Spec;
+use service::isolation::Isolation;
 use service::release::{ReleaseService, ReleaseStatus, StackAction};
 use service::restore::{RestoreScope, RestoreStatus};
 
@@ -241,4 +243,102 @@ fn a_stack_with_a_local_volume_gets_a_point_each_hour() {
     test.apply_ok(step(attempt, RecoveryStep::Stored));
     assert!(!is_due(&test, 3_599_000));
     assert!(is_due(&test, 3_600_000));
+}
+
+fn of_copy(change: RecoveryChange) -> Command {
+    Command::StackRecovery {
+        name: "copy".to_owned(),
+        change: Box::new(change),
+    }
+}
+
+fn submit_copy() -> RecoveryChange {
+    RecoveryChange::SubmitCopy {
+        source: "shop".to_owned(),
+        point: 1,
+        user: None,
+    }
+}
+
+fn remove_copy() -> Command {
+    let name = "copy".to_owned();
+    Command::StackRemove { name }
+}
+
+impl TestFleet {
+    fn take_copy_steps(&mut self, steps: Vec<RecoveryStep>) {
+        self.apply_ok(of_copy(RecoveryChange::Begin { term: self.term }));
+        let attempt = self.cluster.fleet.stacks["copy"].recovery.attempt.unwrap();
+        for step in steps {
+            self.apply_ok(of_copy(RecoveryChange::Step {
+                attempt: attempt.id,
+                step,
+                now_ms: 0,
+            }));
+        }
+    }
+
+    fn with_empty_copy() -> Self {
+        let mut test = TestFleet::deployed();
+        test.apply_ok(of_copy(submit_copy()));
+        let saved = RecoveryStep::Saved {
+            has_point: false,
+            volumes: Vec::new(),
+        };
+        test.take_copy_steps(vec![saved, RecoveryStep::Finish(None)]);
+        test
+    }
+}
+
+#[test]
+fn a_copy_needs_a_name_without_data() {
+    let mut test = TestFleet::deployed();
+    test.refused(recovery(submit_copy()), "stack shop exists");
+
+    let name = "shop".to_owned();
+    test.apply_ok(Command::StackRemove { name });
+    test.converge();
+    test.refused(recovery(submit_copy()), "a name that is not in use");
+}
+
+#[test]
+fn no_service_of_a_copy_can_reach_anything_else() {
+    let mut test = TestFleet::with_empty_copy();
+    let isolation = Isolation {
+        source: "shop",
+        copy: "copy",
+    };
+    let isolated = isolation.services(&[database("db", 1, "serve")]).services;
+    let changed = |change: fn(&mut Spec)| {
+        let mut spec = isolated[0].spec.clone();
+        change(&mut spec);
+        Command::ServiceCreate { spec }
+    };
+
+    test.refused(changed(|it| it.container.internal = false), "the internet");
+    test.refused(changed(|it| it.container.privileged = true), "privileges");
+    let join = |spec: &mut Spec| spec.container.networks = ["shop_default".to_owned()].into();
+    test.refused(changed(join), "a network of others");
+    let mount = |spec: &mut Spec| spec.volumes[0].volume = "shop-data".to_owned();
+    test.refused(changed(mount), "a volume of others");
+    test.refused(of_copy(RecoveryChange::RequestPoint), "no restore points");
+    test.apply_ok(changed(|_| {}));
+}
+
+#[test]
+fn a_removed_copy_stays_until_its_data_is_deleted() {
+    let mut test = TestFleet::with_empty_copy();
+    test.apply_ok(remove_copy());
+    assert!(test.cluster.fleet.is_recovery_due("copy", None, 0));
+
+    test.take_copy_steps(vec![RecoveryStep::Discarded]);
+    assert!(!test.cluster.fleet.stacks.contains_key("copy"));
+}
+
+#[test]
+fn a_copy_that_has_written_nothing_deletes_nothing() {
+    let mut test = TestFleet::deployed();
+    test.apply_ok(of_copy(submit_copy()));
+    test.apply_ok(remove_copy());
+    assert!(!test.cluster.fleet.stacks.contains_key("copy"));
 }

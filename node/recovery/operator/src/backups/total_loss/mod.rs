@@ -225,7 +225,8 @@ impl TotalLoss<'_> {
         }
 
         let keys = manifest.point.as_ref().and_then(|it| it.keys.as_ref());
-        point_keys::restore(self.remote, &repository.storage, keys, &key_prefix(stack)).await?;
+        let prefix = key_prefix(stack);
+        point_keys::restore(self.remote, &repository.storage, keys, &prefix, &prefix).await?;
 
         if info.keys > 0 || !info.topics.is_empty() {
             let source = self.describe(&manifest);
