@@ -9,7 +9,7 @@ use crate::services::{
 use crate::stacks::args::ApplyStack;
 use crate::stacks::build::StackImages;
 use crate::stacks::releases::{self, Goal, Report};
-use crate::stacks::{git, members, missing_dirs, of_stack, replication, secrets, seeds};
+use crate::stacks::{git, members, missing_dirs, of_stack, replication, secrets, seeds, trial};
 use crate::{Context, Error, Exit, Output};
 use api_types::operations::{ApplyStack as Submit, CreateSecret, PlanService, PutService};
 use api_types::secrets::SecretRequest;
@@ -34,6 +34,7 @@ pub(super) struct Run<'a> {
     options: &'a ApplyStack,
     pub(super) remote: &'a Remote,
     pub(super) context: &'a Context,
+    pub(super) output: Output,
     /// Has no name if the file is the specification of one service.
     pub(super) stack: Stack,
     /// The services that the stack has now.
@@ -57,6 +58,7 @@ pub(crate) async fn run(
         options,
         remote,
         context,
+        output,
         report: Report::new(&stack.name, options.dry_run, output, context),
         stack,
         existing: Vec::new(),
@@ -137,6 +139,16 @@ impl Run<'_> {
         let request = self.request(specs);
         let planned = self.check_release(&request, &secrets).await?;
 
+        if self.options.trial {
+            let release = trial::Release {
+                request: &request,
+                planned: &planned,
+                secrets: &secrets,
+                seeds: &seeds,
+            };
+            Box::pin(trial::run(self, release)).await?;
+        }
+
         Box::pin(self.convert_volumes(specs)).await?;
         for seed in &seeds {
             if !self.options.dry_run {
@@ -166,6 +178,14 @@ impl Run<'_> {
 
     /// Applies the specification of one service, which belongs to no release.
     async fn apply_service(&mut self, spec: &mut Spec) -> Result<(), Error> {
+        if self.options.trial {
+            let message = "only a stack can be tried, and this file has a single service";
+            return Err(Error::usage(
+                message,
+                "remove --trial, or use a Compose file",
+            ));
+        }
+
         let specs = std::slice::from_mut(spec);
         self.check(specs).await?;
         self.images().resolve(specs).await?;
@@ -358,7 +378,7 @@ impl Run<'_> {
         waits.try_collect().await
     }
 
-    fn deadline(&self) -> Instant {
+    pub(super) fn deadline(&self) -> Instant {
         self.remote.clock.now().plus(self.options.wait.wait_timeout)
     }
 }

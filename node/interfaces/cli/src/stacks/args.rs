@@ -60,6 +60,10 @@ pub struct ApplyStack {
     /// When to resolve an image tag to a digest at the registry
     #[arg(long, value_name = "WHEN", value_enum, default_value = "changed")]
     pub resolve_image: Resolve,
+    /// Try the release on an isolated copy of the stack and its data first, and deploy only if it
+    /// succeeds there; needs a backup schedule
+    #[arg(long, conflicts_with = "dry_run")]
+    pub trial: bool,
     /// Leave the stack as it is if the release fails
     #[arg(long)]
     pub no_rollback: bool,
@@ -108,6 +112,7 @@ pub struct Rollback {
 Examples:
   seaworthy stack restore shop --before-release 7
   seaworthy stack restore shop --at 20m
+  seaworthy stack restore shop --at 20m --as shop-before
   seaworthy stack restore shop --at 2026-12-24T18:30:00Z --volume shop-uploads
 
 The services, secrets, volumes, keys, topics and offsets of the stack go back to a restore point, by
@@ -134,6 +139,10 @@ pub struct Restore {
     /// Restore only the keys with this prefix, such as _stack/shop/etcd/config/
     #[arg(long, value_name = "PREFIX", group = "filter")]
     pub key_prefix: Option<String>,
+    /// Restore into a new, isolated stack with this name, and leave the stack itself as it is
+    #[arg(long = "as", value_name = "OTHER")]
+    #[arg(conflicts_with_all = ["filter", "no_restore_point", "abort"])]
+    pub copy: Option<String>,
     /// Take no point of the present; the restore cannot be undone then
     #[arg(long)]
     pub no_restore_point: bool,
@@ -262,7 +271,7 @@ pub enum Stack {
         .required(true)
         .default_value(None)))]
     Logs(crate::services::args::Logs),
-    /// Remove a stack's services, releases and uploaded files; volumes are kept
+    /// Remove a stack's services, releases and uploaded files; volumes are kept, except in a copy
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {
         /// Name of the stack

@@ -11,6 +11,7 @@ mod replication;
 mod restore;
 mod secrets;
 mod seeds;
+mod trial;
 mod usage;
 
 use crate::services::{logs, of, task_table, visible_tasks, wait_until_ready, wait_until_removed};
@@ -351,6 +352,13 @@ async fn remove(stack: &str, timeout: Duration, remote: &Remote) -> Result<Comma
                 remove_service(service, remote).await?;
             }
         }
+        Ok((response, _)) if response.stack.copy_of.is_some() => {
+            remote.send(of_stack::<RemoveStack>(stack)).await?;
+            wait_until_discarded(stack, deadline, remote).await?;
+            let names = Vec::from_iter(services.iter().map(|service| &service.name));
+            let text = format!("the copy {stack} was removed, with all its data\n");
+            return Ok(CommandOutput::new(json!({ "services": names }), text));
+        }
         response => {
             let count = response?.0.stack.releases.len();
             stop_in_order(stack, &services, deadline, remote).await?;
@@ -383,4 +391,27 @@ async fn remove(stack: &str, timeout: Duration, remote: &Remote) -> Result<Comma
     let names = Vec::from_iter(services.iter().map(|service| &service.name));
     let json = json!({ "services": names, "secrets": secrets, "kept_volumes": volumes });
     Ok(CommandOutput::new(json, text))
+}
+
+/// Waits until the managers have deleted a copy that was removed. It outlasts an election.
+async fn wait_until_discarded(copy: &str, deadline: Instant, remote: &Remote) -> Result<(), Error> {
+    let mut failure = None;
+    while remote.clock.now() < deadline {
+        match remote.call(of_stack::<ShowStack>(copy)).await {
+            Ok((response, _)) if response.stack.is_discarded => {
+                failure = response.stack.point_failure;
+            }
+            // Another copy has got the name.
+            Ok(_) => return Ok(()),
+            Err(error) if Exit::of(&error) == Exit::NotFound => return Ok(()),
+            Err(error) if Exit::of(&error) == Exit::Unavailable => {}
+            Err(error) => return Err(error),
+        }
+        remote.clock.sleep(POLL_INTERVAL).await;
+    }
+
+    let why = failure.map(|failure| format!(": {}", printable(&failure.error)));
+    let why = why.unwrap_or_default();
+    let message = format!("timeout: the copy {copy} is not deleted yet{why}");
+    Err(Error::local(message, "the cluster continues"))
 }

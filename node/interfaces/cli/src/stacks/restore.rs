@@ -11,7 +11,7 @@ use client::remote::Remote;
 use rt::Instant;
 use serde_json::json;
 use service::release::ServiceAction;
-use service::restore::{RestoreInfo, RestoreScope, RestoreStatus};
+use service::restore::{NewestPoint, RestoreInfo, RestoreScope, RestoreStatus};
 use service::share::format_bytes;
 use std::time::Duration;
 
@@ -58,14 +58,23 @@ pub(super) async fn back_up(
     timeout: Duration,
     remote: &Remote,
 ) -> Result<CommandOutput, Error> {
+    let point = take_point(stack, timeout, remote).await?;
+    let text = format!("restore point {} of stack {stack} stored\n", point.id);
+    Ok(CommandOutput::new(json!(point), text))
+}
+
+pub(super) async fn take_point(
+    stack: &str,
+    timeout: Duration,
+    remote: &Remote,
+) -> Result<NewestPoint, Error> {
     let deadline = remote.clock.now().plus(timeout);
     let (requested, _) = remote.call(of_stack::<TakePoint>(stack)).await?;
 
     loop {
         let state = poll(stack, deadline, remote).await?;
         if let Some(point) = state.newest_point.filter(|it| it.id > requested.index.0) {
-            let text = format!("restore point {} of stack {stack} stored\n", point.id);
-            return Ok(CommandOutput::new(json!(point), text));
+            return Ok(point);
         }
         if !state.is_point_requested {
             let why = state.point_failure.map(|it| it.error).unwrap_or_default();
@@ -90,12 +99,15 @@ pub(super) async fn restore(
     let (plan, json) = storage
         .call(of_stack::<RestoreStack>(stack).body(&request))
         .await?;
-    let description = describe(options, &plan, remote.clock.wall_ms());
+    let description = match &options.copy {
+        Some(copy) => describe_copy(stack, copy, &plan, remote.clock.wall_ms()),
+        None => describe(options, &plan, remote.clock.wall_ms()),
+    };
     if options.dry_run {
         return Ok(CommandOutput::new(json, description));
     }
     context.err(&description);
-    if !options.yes {
+    if !options.yes && options.copy.is_none() {
         confirm(context)?;
     }
 
@@ -110,6 +122,7 @@ pub(super) async fn restore(
     let (submitted, json) = storage
         .call(of_stack::<RestoreStack>(stack).body(&request))
         .await?;
+    let stack = options.copy.as_ref().unwrap_or(stack);
     if options.detach {
         return Ok(CommandOutput::new(
             json,
@@ -119,10 +132,19 @@ pub(super) async fn restore(
 
     let deadline = remote.clock.now().plus(options.wait_timeout);
     let id = submitted.place.map_or(0, |place| place.index.0);
+    if options.copy.is_none() {
+        context.note("stopping the tasks, and saving the present ...");
+    }
     let restore = wait(stack, id, deadline, remote, context).await?;
-    let undo = restore
-        .undo_point
-        .map(|id| format!("to undo this: seaworthy stack restore {stack} --point {id}"));
+    let undo = match &options.copy {
+        Some(_) => Some(format!(
+            "to delete it and its data: seaworthy stack rm {stack}"
+        )),
+        None => restore.undo_point.map(|id| {
+            let filter = filter_flag(&restore.scope);
+            format!("to undo this: seaworthy stack restore {stack} --point {id}{filter}")
+        }),
+    };
 
     let release = ReleaseSubmitted {
         release: restore.release,
@@ -142,6 +164,15 @@ pub(super) async fn restore(
     Ok(CommandOutput::new(json!(restore), text))
 }
 
+fn filter_flag(scope: &RestoreScope) -> String {
+    match scope {
+        RestoreScope::Stack => String::new(),
+        RestoreScope::Volume(name) => format!(" --volume {name}"),
+        RestoreScope::Topic(name) => format!(" --topic {name}"),
+        RestoreScope::KeyPrefix(prefix) => format!(" --key-prefix '{}'", printable(prefix)),
+    }
+}
+
 /// The request for the preview.
 fn request(options: &Restore, now_ms: u64) -> StackRestoreRequest {
     let volume = options.volume.clone().map(RestoreScope::Volume);
@@ -152,6 +183,7 @@ fn request(options: &Restore, now_ms: u64) -> StackRestoreRequest {
         at_ms: options.at.map(|at| at.unix_ms(now_ms)),
         before_release: options.before_release,
         scope: volume.or(topic).or(keys).unwrap_or_default(),
+        copy: options.copy.clone(),
         no_restore_point: options.no_restore_point,
         dry_run: true,
     }
@@ -196,6 +228,26 @@ fn describe(options: &Restore, plan: &RestoreSubmitted, now_ms: u64) -> String {
     }
 }
 
+fn describe_copy(source: &str, copy: &str, plan: &RestoreSubmitted, now_ms: u64) -> String {
+    let point = &plan.point;
+    let mut lines = plan.effects.clone();
+    let services = plan.changes.iter();
+    lines.extend(services.map(|change| format!("service {} is created", change.name)));
+    for what in point.lacks.iter().filter(|it| it.starts_with("volume ")) {
+        lines.push(format!("{what} is NOT in this point, and starts empty"));
+    }
+
+    let mut text = format!(
+        "stack {copy} becomes a copy of stack {source} at point {} of {} ({} ago, {}):\n",
+        point.id,
+        table::time(point.time_ms),
+        table::ago(now_ms, point.time_ms),
+        point.reason
+    );
+    text.extend(lines.iter().map(|line| format!("  {}\n", printable(line))));
+    text + "It has no ports or routes, and reaches neither other stacks nor the internet.\n"
+}
+
 fn confirm(context: &Context) -> Result<(), Error> {
     context.err("Restore? [y/N] ");
     let input = context.read_input()?;
@@ -209,7 +261,7 @@ fn confirm(context: &Context) -> Result<(), Error> {
 }
 
 /// Waits until the data is restored, and prints the progress.
-async fn wait(
+pub(super) async fn wait(
     stack: &str,
     id: u64,
     deadline: Instant,
@@ -217,10 +269,9 @@ async fn wait(
     context: &Context,
 ) -> Result<RestoreInfo, Error> {
     let mut seen = RestoreInfo::default();
-    context.note("stopping the tasks, and saving the present ...");
     loop {
-        let restore = poll(stack, deadline, remote).await?.restore;
-        let Some(restore) = restore.filter(|restore| restore.id == id) else {
+        let state = poll(stack, deadline, remote).await?;
+        let Some(restore) = state.restore.filter(|restore| restore.id == id) else {
             return Err(Error::local("another restore has replaced this one", ""));
         };
         for part in restore.done.iter().skip(seen.done.len()) {
@@ -230,6 +281,11 @@ async fn wait(
         let error = printable(restore.error.as_deref().unwrap_or_default());
         match restore.status {
             RestoreStatus::Succeeded => return Ok(restore),
+            RestoreStatus::Failed | RestoreStatus::Aborted if state.copy_of.is_some() => {
+                let message = format!("the copy {stack} could not be restored: {error}");
+                let hint = format!("if it still exists, run `seaworthy stack rm {stack}`");
+                return Err(Error::local(message, hint));
+            }
             RestoreStatus::Failed => {
                 let message = format!("stack {stack} was not restored: {error}");
                 return Err(Error::local(
@@ -293,7 +349,7 @@ async fn poll(stack: &str, deadline: Instant, remote: &Remote) -> Result<StackIn
     ))
 }
 
-fn patient(remote: &Remote) -> Remote {
+pub(super) fn patient(remote: &Remote) -> Remote {
     let mut remote = remote.clone();
     remote.timeout = remote.timeout.max(STORAGE_TIMEOUT);
     remote

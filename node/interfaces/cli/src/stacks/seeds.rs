@@ -23,6 +23,7 @@ const LISTED_MAX: usize = 3;
 const PART_BYTES: usize = 256 << 10;
 
 /// A volume that has no files yet, and the directory that fills it.
+#[derive(Clone)]
 pub(super) struct Seed {
     pub(super) volume: String,
     pub(super) dir: DataDir,
