@@ -53,6 +53,8 @@ pub(crate) struct Builtins {
 pub(crate) struct App {
     cluster: Cluster,
     stack: &'static str,
+    /// The stack whose values it has: itself, or the one of which it is a copy.
+    origin: &'static str,
     /// Chooses the container, and makes values unique.
     connections: Cell<usize>,
     written: RefCell<Written>,
@@ -123,9 +125,19 @@ impl App {
         App {
             cluster: cluster.clone(),
             stack,
+            origin: stack,
             connections: Cell::default(),
             written: RefCell::default(),
             history: RefCell::default(),
+        }
+    }
+
+    /// For audits of the copy `stack`, after [`App::rewind`].
+    pub(crate) fn copied_to(&self, stack: &'static str) -> Self {
+        App {
+            origin: self.origin,
+            history: self.history.clone(),
+            ..App::new(&self.cluster, stack)
         }
     }
 
@@ -168,7 +180,7 @@ impl App {
             .ok_or_else(|| unreachable("kafka"))?;
         let written = self.written();
         for (found, acknowledged) in [(keys, &written.keys), (records, &written.records)] {
-            let own = format!("{}:", self.stack);
+            let own = format!("{}:", self.origin);
             if let Some(other) = found.iter().find(|value| !value.starts_with(&own)) {
                 self.cluster.recorder.fail(failure!(
                     StackIsolation,

@@ -10,6 +10,8 @@
 //! - `restore_differs`: the release of a restore is not that of its point.
 //! - `release_without_point`: a release has changed the database before a point was stored.
 
+mod copies;
+
 use super::backups::read_files;
 use super::builtin::{App, Written};
 use crate::cluster::operator::{self, HOST};
@@ -88,6 +90,8 @@ struct Run {
     rewound: Cell<u64>,
     has_restored: Cell<bool>,
     has_schedule: Cell<bool>,
+    /// Whether the operator makes copies. It ends when they have been checked.
+    makes_copies: Cell<bool>,
 }
 
 /// What a point must have, and what it must not have.
@@ -120,7 +124,9 @@ impl Restores {
             rewound: Cell::default(),
             has_restored: Cell::default(),
             has_schedule: Cell::new(true),
+            makes_copies: Cell::default(),
         });
+        run.makes_copies.set(run.draw(0..3) == 0);
         follow_states(cluster, Arc::clone(&run.judged));
         let watcher = spawn(Rc::clone(&run).watch());
 
@@ -206,6 +212,7 @@ impl Run {
             // The operator accepts no mixture, of which the model knows nothing.
             let has_mixture = newest(&self.cluster).fleet.has_mixture(STACK);
             let result = match self.draw(0..12) {
+                5..9 if self.makes_copies.get() => self.operate_copies().await,
                 11 if has_mixture => self.restore_any(TIMEOUTS).await,
                 0..3 => self.apply(TIMEOUTS).await,
                 3..5 => {
@@ -234,11 +241,15 @@ impl Run {
         self.log(&line, running).await
     }
 
-    /// Restores one of the listed points.
-    async fn restore_any(&self, flags: &str) -> Result<(), Failure> {
+    /// One of the listed points.
+    async fn any_point(&self) -> Result<u64, Failure> {
         let usable = self.judge_points().await?;
         let point = usable.into_iter().choose(&mut **self.rng.borrow_mut());
-        let point = point.ok_or("restore_fails: there is no point")?;
+        Ok(point.ok_or("restore_fails: there is no point")?)
+    }
+
+    async fn restore_any(&self, flags: &str) -> Result<(), Failure> {
+        let point = self.any_point().await?;
         self.command(&format!(
             "stack restore {STACK} --point {point} --yes {flags}"
         ))
@@ -284,6 +295,10 @@ impl Run {
             self.command(&format!("stack backup {STACK}")).await?;
             self.write_once().await;
             self.restore_any("--wait-timeout 60s").await?;
+        }
+        if self.makes_copies.get() {
+            self.settle_copies().await?;
+            self.makes_copies.set(false);
         }
         if self.has_schedule.get() {
             self.judge_points().await?;
@@ -427,7 +442,9 @@ impl Run {
 
     fn present(&self) -> Bounds {
         let state = newest(&self.cluster);
-        let volumes = places(&state).into_iter().map(|(name, place)| {
+        let mut places = places(&state);
+        places.retain(|name, _| !name.starts_with(copies::COPY));
+        let volumes = places.into_iter().map(|(name, place)| {
             let count = self
                 .cluster
                 .process_log
@@ -504,7 +521,9 @@ fn follow_states(cluster: &Cluster, judged: Arc<Mutex<BTreeMap<u64, Judged>>>) {
         if let Some(point) = restore.and_then(|restore| judged.get(&restore.info.point)) {
             volumes.model().restored.clone_from(&point.writes);
         }
+        copies::follow(&mut volumes.model(), new, &judged);
         volumes.follow(old, new);
+        copies::check_commit(new).unwrap_or_else(|it| recorder.fail(it));
         check_commit(&old.fleet, &new.fleet, &judged).unwrap_or_else(|it| recorder.fail(it));
     };
     let observer = cluster.observer.as_ref().expect("the plan has workers");

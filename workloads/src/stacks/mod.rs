@@ -29,10 +29,14 @@ pub const RUN_VARIABLE: &str = "RUN";
 /// Every secret value begins with this, so that one search of a disk finds them all.
 pub const SECRET_MARK: &str = "clear.text.of.";
 
+/// The copy in which a release of `shop` is tried. No model knows its data, because its restore
+/// point is used before a checker can read it.
+pub const TRIAL: &str = "shop-trial";
+
 /// Whether a service, a volume or its directory belongs to a generated stack.
 pub fn is_own(name: &str) -> bool {
-    name.split_once('-')
-        .is_some_and(|(stack, _)| STACKS.contains(&stack))
+    let stack = name.split_once('-').map(|(stack, _)| stack);
+    stack.is_some_and(|stack| STACKS.contains(&stack)) && !name.starts_with(TRIAL)
 }
 
 /// How the operator has chosen where the volumes of a stack are stored.
