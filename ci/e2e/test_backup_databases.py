@@ -50,10 +50,13 @@ class Database:
     def commits(self, cluster, service):
         return int(self.sql(cluster, service, "select count(*) from history;", seconds=180))
 
-    def start(self, cluster, volume={}):
-        """The load comes from a second service, which shares the volumes for the socket or the file."""
+    def push_image(self):
         layer = registry.Layer().copy(*self.files).dirs("data", "log", uid=70, gid=70, mode=0o700)
         registry.push("library/database:latest", layer, Env=[f"PATH={POSTGRES}/bin:/usr/sbin:/usr/bin:/bin"])
+
+    def start(self, cluster, volume={}):
+        """The load comes from a second service, which shares the volumes for the socket or the file."""
+        self.push_image()
         load = f"""until [ -e /log/go ]; do sleep 1; done
         while sleep 0.5; do
           while sleep 0.02; do n=$((RANDOM % 99 + 1)); echo "{TRANSACTION}" || exit
