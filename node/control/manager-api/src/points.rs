@@ -40,7 +40,7 @@ pub trait PointReader: Send + Sync {
 /// What a restore would do.
 #[derive(Debug, Default)]
 pub struct Preview {
-    /// The services of its release. Empty unless the whole stack is restored.
+    /// The services of its release. Empty unless that is restored.
     pub services: Vec<ReleaseService>,
     /// The secrets that it creates, each with the length of its value.
     pub new_secrets: Vec<(String, usize)>,

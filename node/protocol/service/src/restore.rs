@@ -58,6 +58,8 @@ pub enum RestoreScope {
     /// The release, the secrets and all data.
     #[default]
     Stack,
+    /// The release, the secrets, and the volumes that have no files. It replaces no data.
+    Release,
     /// One volume, by its full name.
     Volume(String),
     /// One topic with the offsets of its consumers, by its full name.
@@ -129,11 +131,16 @@ impl RestoreStatus {
 }
 
 impl RestoreScope {
+    /// Whether the restore ends with the release of its point.
+    pub fn includes_release(&self) -> bool {
+        matches!(self, RestoreScope::Stack | RestoreScope::Release)
+    }
+
     pub fn includes_volume(&self, name: &str) -> bool {
         match self {
             RestoreScope::Stack => true,
             RestoreScope::Volume(only) => only == name,
-            RestoreScope::Topic(_) | RestoreScope::KeyPrefix(_) => false,
+            RestoreScope::Release | RestoreScope::Topic(_) | RestoreScope::KeyPrefix(_) => false,
         }
     }
 
@@ -141,7 +148,7 @@ impl RestoreScope {
         match self {
             RestoreScope::Stack => true,
             RestoreScope::Topic(only) => only == name,
-            RestoreScope::Volume(_) | RestoreScope::KeyPrefix(_) => false,
+            RestoreScope::Release | RestoreScope::Volume(_) | RestoreScope::KeyPrefix(_) => false,
         }
     }
 
@@ -150,7 +157,7 @@ impl RestoreScope {
         match self {
             RestoreScope::Stack => Some(key_prefix(stack)),
             RestoreScope::KeyPrefix(prefix) => Some(prefix.clone()),
-            RestoreScope::Volume(_) | RestoreScope::Topic(_) => None,
+            RestoreScope::Release | RestoreScope::Volume(_) | RestoreScope::Topic(_) => None,
         }
     }
 }

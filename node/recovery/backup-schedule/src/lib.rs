@@ -60,6 +60,7 @@ pub fn start(setup: Setup, open: StorageOpener, handle: Handle, tasks: &TaskGrou
     handle.set_point_reader(Arc::new(points::reader::Reader(new_jobs(JOBS_MAX))));
     let attempts = new_jobs(points::ATTEMPTS_MAX);
     tasks.spawn(points::follow_stacks(attempts, handle.clone()));
+    tasks.spawn(points::removals::follow(new_jobs(1), handle.clone()));
 
     let jobs = new_jobs(JOBS_MAX);
     let checking = jobs.clone();

@@ -11,7 +11,7 @@
 //! [`records`], those after a backup; [`volumes`]; [`images`] and their [`tar_objects`];
 //! [`encryption`] of all these objects, and its [`keys`]; [`retention`], which backups stay;
 //! [`prune`], removing the others; [`removal`], of objects that backups share; [`usage`], sizes;
-//! [`points`], the restore points of stacks;
+//! [`points`], the restore points of stacks; [`successors`], where restored clusters continue;
 //! [`seed`], its keys for a standby site; [`fetched`], what a restore starts from;
 //! [`restored`], what it has made.
 //!
@@ -34,6 +34,7 @@ pub mod removal;
 pub mod restored;
 pub mod retention;
 pub mod seed;
+pub mod successors;
 pub mod tar_objects;
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,7 @@
 //! The restore points of stacks. Each stack has a part of the storage to itself:
 //!
 //! ```text
-//! stacks/NAME/points/     manifests, and the objects of topics, keys and images
+//! stacks/NAME/points/     manifests, the objects of topics, keys and images, and removal markers
 //! stacks/NAME/volumes/    the repositories of its volumes
 //! ```
 //!
@@ -26,6 +26,8 @@ use std::ops::Range;
 /// The subdirectory of all stacks.
 pub const DIR: &str = "stacks";
 const POINTS_DIR: &str = "points";
+/// Suffix of a marker `CLUSTER-INDEX`: the stack did not exist at that entry.
+const REMOVED_SUFFIX: &str = ".removed";
 /// Manifests that a list reads at the same time.
 const READS_MAX: usize = 16;
 
@@ -48,6 +50,10 @@ pub struct Point {
     /// See [`PointInfo::lacks`].
     pub lacks: BTreeSet<String>,
     pub is_partial: bool,
+    /// Equal for equal services and secrets. Unlike that of `definition`, it needs only the state.
+    pub release_fingerprint: String,
+    /// Whether an operator had stopped the stack.
+    pub is_stopped: bool,
 }
 
 /// Objects that later points share while their contents stay the same.
@@ -141,6 +147,43 @@ pub async fn find(
         Some(object) => Ok(Some(read_manifest(storage, object).await?)),
         None => Ok(None),
     }
+}
+
+/// Records in the storage of a stack that it did not exist at the entry `index`. Otherwise a total
+/// loss before the next backup would bring it back.
+pub async fn mark_removed(
+    storage: &Storage,
+    cluster: ClusterId,
+    index: Index,
+) -> Result<(), Error> {
+    let name = removal_marker(cluster, index);
+    Ok(storage.put_bytes(&name, name.clone().into()).await?)
+}
+
+/// The entries that [`mark_removed`] has recorded.
+pub async fn removals(storage: &Storage, cluster: ClusterId) -> Result<BTreeSet<Index>, Error> {
+    let prefix = format!("{cluster}-");
+    let index_of = |object: &Object| {
+        let rest = object.name.strip_prefix(&prefix)?;
+        rest.strip_suffix(REMOVED_SUFFIX)?.parse().ok().map(Index)
+    };
+    Ok(storage.list().await?.iter().filter_map(index_of).collect())
+}
+
+/// Deletes the markers up to `backup`, the entry of a backup that makes them redundant.
+pub async fn forget_removals(
+    storage: &Storage,
+    cluster: ClusterId,
+    backup: Index,
+) -> Result<(), Error> {
+    for index in removals(storage, cluster).await?.range(..=backup) {
+        storage.delete(&removal_marker(cluster, *index)).await?;
+    }
+    Ok(())
+}
+
+fn removal_marker(cluster: ClusterId, index: Index) -> String {
+    format!("{cluster}-{:020}{REMOVED_SUFFIX}", index.0)
 }
 
 /// The names of the stacks that have objects in a whole storage.

@@ -183,7 +183,7 @@ impl<'a> Setup<'a> {
         record.save()
     }
 
-    /// Restores images and volumes, takes over, and prints the result. Returns the failures.
+    /// Restores images, volumes and releases, takes over, and prints the result. Returns the failures.
     ///
     /// They do not end the command, because that would stop the nodes. Some can only be fixed with
     /// a running cluster, such as a volume whose service needs a machine that has yet to join.
@@ -212,11 +212,12 @@ impl<'a> Setup<'a> {
         if let Err(error) = loss.take_over_addresses().await {
             failures.push(format!("floating IPs: {}", reason(&error)));
         }
-        if let Err(error) = take_over_schedule(&loss, source).await {
-            let why = reason(&error);
-            failures.push(format!(
-                "the backup schedule: {why}; see `seaworthy backup schedule set --help`"
-            ));
+        match Box::pin(take_over_schedule(&loss, plan, source)).await {
+            Ok(releases) => failures.extend(releases),
+            Err(error) => failures.push(format!(
+                "the backup schedule, and the stacks that have changed since the backup: {}",
+                reason(&error)
+            )),
         }
 
         self.host.say(&format!("\n{}{AFTERWARDS}", restored.report));
@@ -264,19 +265,24 @@ async fn worker_responds(record: &Record, remote: &Remote) -> Result<(), Error> 
     remote.call(call).await.map(drop)
 }
 
-async fn take_over_schedule(loss: &TotalLoss<'_>, source: &Source) -> Result<(), Error> {
-    if loss.restored.schedule.is_none() {
-        return Ok(());
-    }
+/// Returns a line for each release that was not restored.
+async fn take_over_schedule(
+    loss: &TotalLoss<'_>,
+    plan: &mut Plan,
+    source: &Source,
+) -> Result<Vec<String>, Error> {
+    let Some(mut schedule) = loss.lost_schedule(plan) else {
+        return Ok(Vec::new());
+    };
 
-    let dir = Source::successor_dir(loss.restored.new_cluster);
-    let storage = if source.location.contains("://") {
+    let dir = backup::successors::dir_of(loss.restored.new_cluster);
+    schedule.storage = if source.location.contains("://") {
         format!("{}/{dir}", source.location.trim_end_matches('/'))
     } else {
         let parent = Path::new(&source.location);
         create_below(parent, &dir).map_err(|error| file_error(parent, error))?
     };
-    loss.take_over_schedule(&storage, &source.variables).await
+    loss.take_over_schedule(plan, &schedule, &source.variables).await
 }
 
 /// Creates the directories of `relative` with the owner and mode of `parent`, because managers may

@@ -56,10 +56,16 @@ pub(crate) async fn restore_for_init(
         ));
     }
 
-    let stacks = made.former.fleet.stacks.iter().map(|(name, stack)| {
+    let fleet = &made.former.fleet;
+    let stacks = fleet.stacks.iter().map(|(name, stack)| {
         let known = KnownStack {
             id: stack.id,
             release: stack.current,
+            newest_release: stack.newest().map(|info| info.number),
+            release_fingerprint: fleet.release_fingerprint(name),
+            is_stopped: fleet.is_stack_stopped(name),
+            is_restoring: fleet.is_restoring(name),
+            is_partly_restored: fleet.has_mixture(name),
         };
         (name.clone(), known)
     });

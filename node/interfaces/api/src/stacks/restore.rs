@@ -166,7 +166,7 @@ fn choose<'a>(
     let scope = &request.scope;
     let mut usable = points.iter().filter(|point| match scope {
         RestoreScope::Volume(volume) if point.is_partial => point.volumes.contains(volume),
-        _ => !point.is_partial || *scope != RestoreScope::Stack,
+        _ => !point.is_partial || !scope.includes_release(),
     });
     let with_id = |id: u64| points.iter().find(|point| point.id == id);
 
@@ -214,13 +214,14 @@ fn check_release(
     check_writable(cluster, now_ms).map_err(refusal_error)?;
 
     // The data decides what a service does, so even an unchanged one counts as written.
-    let services = match scope {
-        RestoreScope::Stack => preview.services.clone(),
-        _ => cluster.fleet.services_for_point(&stack),
+    let services = if scope.includes_release() {
+        preview.services.clone()
+    } else {
+        cluster.fleet.services_for_point(&stack)
     };
     let new_secrets = new_secrets(preview);
     check_permissions(call, cluster, &stack, services, &new_secrets)?;
-    if *scope != RestoreScope::Stack {
+    if !scope.includes_release() {
         return Ok(Vec::new());
     }
 

@@ -6,7 +6,7 @@ use crate::backups::args::StorageArgs;
 use crate::{Context, Error};
 use backup::encryption::{self, has_encrypted_objects};
 use backup::fetched::FetchedBackup;
-use base::types::ClusterId;
+use backup::successors;
 use clap::Args;
 use cluster_types::backup_schedule::is_directory;
 use operator::backups::Repository;
@@ -14,10 +14,6 @@ use operator::backups::fetch::{self, Selection};
 use secrets::recovery::RecoveryKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-
-/// The subdirectory in which restored clusters continue the schedule. A storage belongs to one
-/// cluster, and the new one must never prune the backups from which it came.
-const SUCCESSORS_DIR: &str = "restored";
 
 const QUESTION: &str = "\
 This machine replaces the cluster of the backups. It removes all other machines, and takes over the
@@ -106,15 +102,10 @@ impl Source {
         Box::pin(fetch::fetch(&self.repository, selection, keys)).await
     }
 
-    /// Where the restored `cluster` stores its backups, relative to this storage.
-    pub fn successor_dir(cluster: ClusterId) -> String {
-        format!("{SUCCESSORS_DIR}/{cluster}")
-    }
-
     /// After a second loss, the familiar storage would silently bring back the time of the first
     /// one. Its successor may as well have been a rehearsal, so only the operator can choose.
     async fn check_no_successor(&self) -> Result<(), Error> {
-        let listed = self.repository.storage.list_under(SUCCESSORS_DIR).await;
+        let listed = self.repository.storage.list_under(successors::DIR).await;
         let objects = listed.map_err(|error| Error::local(error.to_string(), ""))?;
 
         let mut storages = BTreeSet::new();

@@ -166,7 +166,7 @@ pub(super) async fn restore(
 
 fn filter_flag(scope: &RestoreScope) -> String {
     match scope {
-        RestoreScope::Stack => String::new(),
+        RestoreScope::Stack | RestoreScope::Release => String::new(),
         RestoreScope::Volume(name) => format!(" --volume {name}"),
         RestoreScope::Topic(name) => format!(" --topic {name}"),
         RestoreScope::KeyPrefix(prefix) => format!(" --key-prefix '{}'", printable(prefix)),

@@ -26,7 +26,7 @@ pub(super) struct Changes {
     pub(super) key_prefix: Option<String>,
     /// Those that differ.
     pub(super) secrets: Vec<SecretChange>,
-    /// Empty unless the whole stack is restored.
+    /// Empty unless the release is restored.
     pub(super) services: Vec<ReleaseService>,
     /// For a copy: the names of its volumes and topics in the point.
     pub(super) originals: BTreeMap<String, String>,
@@ -59,10 +59,14 @@ impl Changes {
             key_prefix: scope.key_prefix(stack),
             ..Changes::default()
         };
-        if *scope == RestoreScope::Stack {
+        if scope.includes_release() {
             changes.services.clone_from(&stored.definition.services);
-            changes.add_later_data(cluster, stack, stored);
             changes.add_secrets(points, cluster, stored).await?;
+        }
+        match scope {
+            RestoreScope::Stack => changes.add_later_data(cluster, stack, stored),
+            RestoreScope::Release => changes.add_missing_volumes(&cluster.fleet, stored),
+            _ => {}
         }
 
         for name in changes.volumes.iter().chain(&changes.emptied_volumes) {
@@ -158,6 +162,15 @@ impl Changes {
         effects
     }
 
+    /// Finds the volumes of the point with which its services would otherwise start empty.
+    fn add_missing_volumes(&mut self, fleet: &Fleet, stored: &StoredPoint) {
+        let missing = stored.info.volumes.iter().filter(|name| {
+            let volume = fleet.view.volumes.get(*name);
+            volume.is_none_or(|volume| volume.copy.is_none())
+        });
+        self.volumes.extend(missing.cloned());
+    }
+
     /// Finds the volumes and topics that are newer than the point.
     fn add_later_data(&mut self, cluster: &ClusterState, stack: &str, stored: &StoredPoint) {
         let info = &stored.info;
@@ -236,7 +249,7 @@ fn check_scope(stored: &StoredPoint, scope: &RestoreScope) -> Result<(), String>
     let (kind, name, known) = match scope {
         RestoreScope::Volume(name) => ("volume", name, &info.volumes),
         RestoreScope::Topic(name) => ("topic", name, &info.topics),
-        RestoreScope::Stack | RestoreScope::KeyPrefix(_) => return Ok(()),
+        RestoreScope::Stack | RestoreScope::Release | RestoreScope::KeyPrefix(_) => return Ok(()),
     };
     if known.contains(name) {
         return Ok(());

@@ -5,11 +5,14 @@
 //! of its own while it has an attempt.
 //!
 //! Reading order: [`follow_stacks`]; `take`; `stored`, a point that was read, and `changes`, what
-//! its restore does; `restore`; `copy`, a restore under another name; `reader`, for the API.
+//! its restore does; `restore`; `copy`, a restore under another name; `reader`, for the API;
+//! `former`, the points of lost clusters; `removals`, which stacks a total loss must not revive.
 
 mod changes;
 mod copy;
+mod former;
 pub(crate) mod reader;
+pub(crate) mod removals;
 mod restore;
 mod stored;
 mod take;
@@ -51,8 +54,9 @@ pub(crate) struct Points {
     stack: String,
     /// The whole storage.
     whole: Repository,
-    /// The part of this stack. For a copy: that of its source.
+    /// The part of this stack. After [`Points::locate`]: the part that has the point to restore.
     repository: Repository,
+    former: former::Storages,
 }
 
 /// An attempt in progress. Its writes are refused after it has ended.
@@ -209,9 +213,15 @@ async fn try_attend(jobs: &Jobs, handle: &Handle, stack: &str, term: Term) -> Re
 
 /// `source` is present if the stack is a copy.
 async fn work(mut points: Points, source: Option<String>, attempt: Attempt) -> Result<(), String> {
-    if let Some(source) = &source {
-        points.repository = points.whole.of_stack(source);
+    let cluster = points.job.handle.cluster();
+    let record = cluster.fleet.stacks.get(&points.stack);
+    let point = record.and_then(Stack::restore).map(|it| it.info.point);
+    drop(cluster);
+    if let Some(point) = point {
+        let owner = source.as_ref().unwrap_or(&points.stack).clone();
+        points.locate(&owner, point).await?;
     }
+
     let work = Work {
         handle: points.job.handle.clone().fenced_by(attempt.id),
         remote: points.job.connect_fenced(Some(attempt.id)).await?,
@@ -313,6 +323,7 @@ impl Points {
 
             let points = Points {
                 repository: whole.of_stack(&stack),
+                former: former::Storages::new(&job, &cluster, &schedule.storage, &credentials),
                 whole,
                 stack,
                 job,

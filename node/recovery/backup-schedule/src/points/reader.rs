@@ -52,14 +52,14 @@ impl PointReader for Reader {
 }
 
 async fn list(points: Points) -> Result<Vec<PointInfo>, String> {
-    let cluster = points.job.handle.status().cluster_id;
-    let listed = backup::points::list(&points.repository.storage, cluster).await;
+    let listed = points.list().await;
     let manifests = listed.map_err(|error| format!("cannot list the restore points: {error}"))?;
     Ok(manifests.iter().filter_map(backup::points::info).collect())
 }
 
-async fn preview(points: Points, id: u64, scope: RestoreScope) -> Result<Preview, String> {
-    let stack = &points.stack;
+async fn preview(mut points: Points, id: u64, scope: RestoreScope) -> Result<Preview, String> {
+    let stack = &points.stack.clone();
+    points.locate(stack, id).await?;
     let stored = StoredPoint::read(&points, id).await?;
     let cluster = points.job.handle.cluster();
     let changes = Changes::new(&points, &cluster, &stored, &scope).await?;
@@ -74,7 +74,8 @@ async fn preview(points: Points, id: u64, scope: RestoreScope) -> Result<Preview
     })
 }
 
-async fn preview_copy(points: Points, id: u64, name: String) -> Result<Preview, String> {
+async fn preview_copy(mut points: Points, id: u64, name: String) -> Result<Preview, String> {
+    points.locate(&points.stack.clone(), id).await?;
     let mut stored = StoredPoint::read(&points, id).await?;
     let cluster = points.job.handle.cluster();
     copy::check_unused(&cluster, &points.job.connect().await?, &name).await?;

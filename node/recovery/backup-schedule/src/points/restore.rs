@@ -9,14 +9,14 @@ use api_types::operations::DeleteTopic;
 use api_types::params::TOPIC;
 use api_types::volumes::ImportRequest;
 use backup::fetched::Until;
-use fleet::stack::plan;
+use fleet::stack::{Submission, plan};
 use fleet::stack::recovery::{RecoveryStep, Restore};
 use fleet::{Command, Fleet};
 use operator::backups::restore_topic::RestoreTopic;
 use operator::backups::{images, point_keys, points, restore_volumes};
 use operator::volumes::Import;
 use service::isolation::Isolation;
-use service::restore::{RestoreScope, RestoreStatus, key_prefix, topic_prefix};
+use service::restore::{PointReason, RestoreScope, RestoreStatus, key_prefix, topic_prefix};
 use std::time::Duration;
 use worker_protocol::volume::ARCHIVE_END;
 
@@ -135,7 +135,14 @@ impl Restorer<'_> {
 
         // A restored topic has its offsets. The others keep their records, whose effects on volumes
         // and keys are gone.
-        if !matches!(self.restore.info.scope, RestoreScope::Topic(_)) {
+        let rewinds_groups = match self.restore.info.scope {
+            RestoreScope::Topic(_) => false,
+            RestoreScope::Release => {
+                !changes.volumes.is_empty() || !self.restore.info.done.is_empty()
+            }
+            _ => true,
+        };
+        if rewinds_groups {
             let manifest = &self.stored.manifest;
             let stack = &self.work.points.stack;
             let rewinding = points::rewind_groups(
@@ -273,7 +280,7 @@ impl Restorer<'_> {
     async fn finish(&self) -> Result<(), String> {
         let work = self.work;
         let stack = &work.points.stack;
-        if self.restore.info.scope != RestoreScope::Stack {
+        if !self.restore.info.scope.includes_release() {
             return work.record(RecoveryStep::Finish(None)).await;
         }
 
@@ -295,8 +302,32 @@ impl Restorer<'_> {
             plan::restore(&cluster.fleet, stack, point, &self.changes.services).submission;
         release.user.clone_from(&self.restore.info.user);
         release.commit.clone_from(&self.stored.definition.commit);
+        self.continue_former_cluster(&mut release);
         work.record(RecoveryStep::Finish(Some(Box::new(release))))
             .await
+    }
+
+    /// Adjusts the release of a point that a lost cluster has taken.
+    fn continue_former_cluster(&self, release: &mut Submission) {
+        let point = &self.stored.point;
+        let is_own = self.stored.manifest.cluster == self.work.handle.status().cluster_id;
+        if is_own || self.source.is_some() {
+            return;
+        }
+
+        // `--before-release` must find its points by the numbers that it has given out.
+        let last = match point.reason {
+            PointReason::BeforeRelease(number) => number,
+            _ => point.release.unwrap_or(0),
+        };
+        release.number_min = last + 1;
+
+        // `init --from-backup` brings a stack back as it was.
+        if point.is_stopped && self.restore.info.scope == RestoreScope::Release {
+            for service in &mut release.services {
+                service.spec.stopped = service.spec.builtin.is_none() && !service.is_job;
+            }
+        }
     }
 
     async fn upload_images(&self) -> Result<(), String> {

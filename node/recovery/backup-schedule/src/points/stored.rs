@@ -43,9 +43,7 @@ impl StoredPoint {
         let storage = &points.repository.storage;
         let unreadable = |why: &dyn std::fmt::Display| format!("restore point {id}: {why}");
 
-        let cluster = points.job.handle.status().cluster_id;
-        let found = backup::points::find(storage, cluster, id).await;
-        let manifest = found.map_err(|error| unreadable(&error))?;
+        let manifest = points.find(id).await.map_err(|error| unreadable(&error))?;
         let manifest = manifest.ok_or_else(|| unreadable(&"it is no longer in the storage"))?;
         let (point, info) = (manifest.point.clone().zip(backup::points::info(&manifest)))
             .ok_or_else(|| unreadable(&"it is a backup of the whole cluster"))?;

@@ -18,7 +18,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 /// Stores a point with the id of the attempt.
 pub(super) async fn run(work: &Work) -> Result<(), String> {
-    let repository = &work.points.repository;
+    // A restore may be reading from the storage of a former cluster.
+    let repository = &work.points.whole.of_stack(&work.points.stack);
     start_encrypting(work).await?;
 
     let contents = describe(work, &*work.cluster().await?).await?;
@@ -111,6 +112,8 @@ async fn describe(work: &Work, cluster: &ClusterState) -> Result<Contents, Strin
             release: record.current,
             lacks,
             is_partial: !coverage.lost.is_empty(),
+            release_fingerprint: fleet.release_fingerprint(stack),
+            is_stopped: fleet.is_stack_stopped(stack),
             ..Point::default()
         },
         definition: definition.encode(),
@@ -137,7 +140,7 @@ fn manifest(work: &Work) -> Manifest {
         started_ms: now_ms,
         node: status.name,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        storage_key: work.points.repository.keys.current().id,
+        storage_key: work.points.whole.keys.current().id,
         ..Manifest::default()
     }
 }
@@ -165,7 +168,7 @@ async fn add_secrets(
     let mut hash = Xxh3::new();
     hash.update(&definition.encode());
 
-    let storage_key = work.points.repository.keys.current().id;
+    let storage_key = work.points.whole.keys.current().id;
     let key = work.handle.point_secrets_key(cluster, storage_key).await;
     let key = key.map_err(|error| error.message)?;
     let mut rng = work

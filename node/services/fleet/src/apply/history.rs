@@ -255,7 +255,7 @@ impl Fleet {
         }
     }
 
-    /// Returns its number.
+    /// Returns its number, which is at least that in `info`.
     pub(super) fn add_release(
         &mut self,
         stack: &str,
@@ -267,7 +267,8 @@ impl Fleet {
         if record.id == 0 {
             record.id = at.index;
         }
-        let number = record.newest().map_or(1, |newest| newest.number + 1);
+        let next = record.newest().map_or(1, |newest| newest.number + 1);
+        let number = next.max(info.number);
         record.history.push(ReleaseInfo { number, ..info });
         record.sizes.insert(number, write(&services).len() as u64);
 

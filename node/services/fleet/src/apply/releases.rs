@@ -43,6 +43,7 @@ impl Fleet {
         self.adopt_volumes(stack, &submission.adopted_volumes, at);
 
         let info = ReleaseInfo {
+            number: submission.number_min,
             origin: submission.origin,
             restores: submission.restores,
             user: submission.user.clone(),

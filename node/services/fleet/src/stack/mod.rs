@@ -108,6 +108,9 @@ pub struct Submission {
     /// For a restore: the id of its point.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub point: Option<u64>,
+    /// The release gets at least this number. Lower ones were used by a cluster that is lost.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub number_min: u64,
     /// The number of the newest release that the plan has seen, or zero.
     pub after: u64,
     /// The id and version of each service that the plan leaves alone.

@@ -375,6 +375,40 @@ impl Fleet {
         services
     }
 
+    /// Changes whenever the services or the secrets of a point would. So a restored cluster can
+    /// tell whether a later point has others than its own state.
+    pub fn release_fingerprint(&self, stack: &str) -> String {
+        let services = serde_json::to_string(&self.services_for_point(stack));
+        let mut text = services.expect("services are plain data");
+
+        for (name, secret) in self.secrets.iter() {
+            if secret.stack.as_deref() == Some(stack)
+                && let Some(newest) = secret.versions.values().next_back()
+            {
+                text += &format!("\n{name} {}", newest.sealed.as_str());
+            }
+        }
+        access::token_hash(&text)
+    }
+
+    /// Whether an operator has stopped the stack. A restore stops it only for a while.
+    pub fn is_stack_stopped(&self, stack: &str) -> bool {
+        let restore = self.stacks.get(stack).and_then(Stack::restore);
+        let is_held = |name: &String| restore.is_some_and(|it| it.stopped.contains(name));
+
+        let services = self.stack_services(stack);
+        let servers = services.filter(|service| !self.as_released(service).is_job);
+        let mut specs = servers.map(|service| &service.current.spec);
+        specs.any(|spec| spec.stopped && !is_held(&spec.name))
+    }
+
+    /// The names of all stacks, including those that only have services, as on a standby site.
+    pub fn stack_names(&self) -> BTreeSet<String> {
+        let services = self.view.services.values().filter(|it| !it.removing);
+        let owners = services.filter_map(|service| service.current.spec.stack.as_ref());
+        self.stacks.keys().chain(owners).cloned().collect()
+    }
+
     /// The services that a restore must stop, or that prevent it if they belong to others.
     pub fn restore_users<'a>(
         &'a self,
@@ -411,7 +445,7 @@ impl Fleet {
         let Some(record) = self.stacks.get(stack) else {
             return Ok(());
         };
-        if *scope != RestoreScope::Stack && record.progress.is_some() {
+        if !scope.includes_release() && record.progress.is_some() {
             let message = format!("stack {stack} has a release in progress: wait for its end");
             return refuse(Refusal::Conflict, message);
         }
@@ -498,6 +532,7 @@ impl Fleet {
         let may_consume = self.reaches(spec, stack, |it| it.builtin == Some(Builtin::Kafka));
         match scope {
             RestoreScope::Stack => is_member || self.uses_data(spec, stack, scope),
+            RestoreScope::Release => is_member,
             RestoreScope::Topic(_) => self.uses_data(spec, stack, scope),
             RestoreScope::Volume(_) | RestoreScope::KeyPrefix(_) => {
                 may_consume || self.uses_data(spec, stack, scope)
@@ -512,7 +547,7 @@ impl Fleet {
             let prefix = builtin.builtin_prefix().unwrap_or_default();
             match scope {
                 RestoreScope::Stack => true,
-                RestoreScope::Volume(_) => false,
+                RestoreScope::Release | RestoreScope::Volume(_) => false,
                 RestoreScope::Topic(name) | RestoreScope::KeyPrefix(name) => {
                     name.starts_with(&prefix) || prefix.starts_with(name)
                 }

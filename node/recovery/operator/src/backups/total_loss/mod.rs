@@ -5,11 +5,14 @@
 //!    repeated once a task may have started.
 //! 2. With the new worker: [`TotalLoss::restore_files`]. Tasks wait for their lost volumes, and it
 //!    overwrites no files, so it can be repeated at any time.
+//! 3. With the schedule: [`TotalLoss::restore_releases`], for the stacks that have changed since the
+//!    backup. They stay stopped until then. The managers do this, as for `stack restore`.
 //!
-//! The managers cannot do this with `stack restore`, because restore points belong to the cluster
-//! that took them.
+//! The data does not come back with `stack restore`, which knows one point of one stack. Here a
+//! dump or a shared volume may come from a backup, and other stacks may use the same data.
 
 mod plan;
+mod releases;
 
 pub use plan::Plan;
 
@@ -23,19 +26,20 @@ use api_types::backup::BackupScheduleRequest;
 use api_types::floating_ips::{FloatingIpRequest, FloatingIpState};
 use api_types::nodes::NodeRole;
 use api_types::operations::{
-    AddFloatingIp, CancelTransfer, ControlStack, CreateVolume, ListFloatingIps, ListNodes,
-    ListVolumes, RemoveNode, SetBackupSchedule, ShowBackupSettings,
+    AbortRestore, AddFloatingIp, CancelTransfer, ControlStack, ListFloatingIps, ListNodes,
+    ListVolumes, RemoveNode, RemoveStack, SetBackupSchedule, ShowBackupSettings,
 };
 use api_types::params::{ARCHIVE, FLOATING_IP, FORCE, NODE, OF_ROLE, STACK};
 use api_types::stacks::StackActionRequest;
-use api_types::volumes::{ImportRequest, VolumeInfo, VolumeRequest};
+use api_types::volumes::{ImportRequest, VolumeInfo};
 use backup::Manifest;
 use backup::archive::find_newest;
 use backup::fetched::Until;
-use base::error::Code;
+use base::error::{Code, Error as ApiError};
 use base::types::{ClusterId, Index};
 use client::remote::{Error, Remote};
 use cluster_types::backup_schedule::BackupSchedule;
+use cluster_types::retention::{HOUR_MS, Retention};
 use plan::Origin;
 use serde::{Deserialize, Serialize};
 use service::release::StackAction;
@@ -44,8 +48,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use worker_protocol::volume::ARCHIVE_END;
 
-/// The managers check the storage before they respond.
-const SCHEDULE_TIMEOUT: Duration = Duration::from_secs(100);
+/// The managers check or read the storage before they respond.
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(180);
+/// For a cluster whose schedule was set after its last backup.
+const DEFAULT_INTERVAL_MS: u64 = 6 * HOUR_MS;
+const DEFAULT_POINT_INTERVAL_MS: u64 = 300_000;
 
 /// What the restore of the manager has found in the state of the lost cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -65,11 +72,17 @@ pub struct Restored {
     pub report: String,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct KnownStack {
     pub id: u64,
     /// The last one that succeeded.
     pub release: Option<u64>,
+    pub newest_release: Option<u64>,
+    /// See [`backup::points::Point::release_fingerprint`].
+    pub release_fingerprint: String,
+    pub is_stopped: bool,
+    pub is_restoring: bool,
+    pub is_partly_restored: bool,
 }
 
 pub struct TotalLoss<'a> {
@@ -96,13 +109,24 @@ impl TotalLoss<'_> {
 
     /// Does all that must precede the first task.
     pub async fn prepare(&self, plan: &Plan) -> Result<(), Error> {
+        // With the schedule it would continue, on top of the data that is restored here.
+        for (stack, known) in &self.restored.stacks {
+            if known.is_restoring {
+                let call = Call::<AbortRestore>::new().with(&STACK, stack.as_str());
+                unless_done(self.remote.send(call).await)?;
+            }
+        }
+        for stack in &plan.removed_stacks {
+            let call = Call::<RemoveStack>::new().with(&STACK, stack.as_str());
+            unless_done(self.remote.send(call).await)?;
+        }
         for stack in &plan.stopped_stacks {
             self.stop_stack(stack).await?;
         }
+
         for (stack, origin) in &plan.later_points {
             Box::pin(self.restore_builtins(stack, origin)).await?;
         }
-        self.create_volumes(plan).await?;
 
         for (stack, origins) in &plan.rewinds {
             for origin in origins {
@@ -160,34 +184,75 @@ impl TotalLoss<'_> {
         Ok(())
     }
 
-    /// Continues the lost cluster's schedule in `storage`, unless the operator has set another one.
+    /// The schedule of the lost cluster, if it had one.
+    pub fn lost_schedule(&self, plan: &Plan) -> Option<BackupSchedule> {
+        // Only a schedule takes points.
+        let implied = (!plan.later_points.is_empty()).then(|| BackupSchedule {
+            interval_ms: DEFAULT_INTERVAL_MS,
+            retention: Some(Retention::default()),
+            point_interval_ms: Some(DEFAULT_POINT_INTERVAL_MS),
+            ..BackupSchedule::default()
+        });
+        let lost = self.restored.schedule.clone().or(implied)?;
+
+        Some(BackupSchedule {
+            retention: Some(lost.retention()),
+            keep: 0,
+            without_secrets: false,
+            ..lost
+        })
+    }
+
+    /// Continues `schedule`, unless the operator has set another one, and restores the releases,
+    /// for which the managers need its storage. Returns a line for each release that has failed.
     pub async fn take_over_schedule(
         &self,
-        storage: &str,
+        plan: &mut Plan,
+        schedule: &BackupSchedule,
+        variables: &BTreeMap<String, String>,
+    ) -> Result<Vec<String>, Error> {
+        // A point must not have the newest data of a stack with its earlier release.
+        let without_points = BackupSchedule {
+            point_interval_ms: None,
+            ..schedule.clone()
+        };
+        if !plan.releases.is_empty() && self.present_schedule().await?.is_none() {
+            self.set_schedule(&without_points, variables).await?;
+        }
+        let failures = Box::pin(self.restore_releases(plan)).await;
+
+        // This also begins a new backup, which has those releases.
+        let present = self.present_schedule().await?;
+        if present.is_none_or(|present| present == without_points) {
+            self.set_schedule(schedule, variables).await?;
+            let storage = &schedule.storage;
+            (self.progress)(&format!("the backup schedule continues in {storage}"));
+        }
+        Ok(failures)
+    }
+
+    async fn present_schedule(&self) -> Result<Option<BackupSchedule>, Error> {
+        let (settings, _) = self.remote.call(Call::<ShowBackupSettings>::new()).await?;
+        Ok(settings.status.schedule)
+    }
+
+    async fn set_schedule(
+        &self,
+        schedule: &BackupSchedule,
         variables: &BTreeMap<String, String>,
     ) -> Result<(), Error> {
-        let (settings, _) = self.remote.call(Call::<ShowBackupSettings>::new()).await?;
-        let (Some(lost), None) = (&self.restored.schedule, settings.status.schedule) else {
-            return Ok(());
-        };
-
         let request = BackupScheduleRequest {
-            schedule: BackupSchedule {
-                storage: storage.to_owned(),
-                retention: Some(lost.retention()),
-                keep: 0,
-                without_secrets: false,
-                ..lost.clone()
-            },
+            schedule: schedule.clone(),
             variables: variables.clone(),
         };
-        let mut remote = self.remote.clone();
-        remote.timeout = remote.timeout.max(SCHEDULE_TIMEOUT);
         let call = Call::<SetBackupSchedule>::new().body(&request);
-        remote.send(call).await?;
+        Ok(self.patient_remote().send(call).await.map(drop)?)
+    }
 
-        (self.progress)(&format!("the backup schedule continues in {storage}"));
-        Ok(())
+    fn patient_remote(&self) -> Remote {
+        let mut remote = self.remote.clone();
+        remote.timeout = remote.timeout.max(STORAGE_TIMEOUT);
+        remote
     }
 
     async fn stop_stack(&self, stack: &str) -> Result<(), Error> {
@@ -195,11 +260,7 @@ impl TotalLoss<'_> {
             action: StackAction::Stop,
         };
         let call = Call::<ControlStack>::new().with(&STACK, stack);
-        match self.remote.send(call.body(&request)).await {
-            // It has no services, or an unfinished `stack restore` has stopped them.
-            Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => Ok(()),
-            sent => Ok(sent.map(drop)?),
-        }
+        unless_done(self.remote.send(call.body(&request)).await)
     }
 
     /// Replaces the topics and keys of a stack with those of a point.
@@ -231,23 +292,6 @@ impl TotalLoss<'_> {
         if info.keys > 0 || !info.topics.is_empty() {
             let source = self.describe(&manifest);
             (self.progress)(&format!("stack {stack}: keys and topics {source}"));
-        }
-        Ok(())
-    }
-
-    /// Gives the volumes that are newer than the restored state their owner.
-    async fn create_volumes(&self, plan: &Plan) -> Result<(), Error> {
-        let present = self.remote.list(Call::<ListVolumes>::new()).await?.0;
-        for (name, origin) in &plan.volumes {
-            if present.volumes.iter().all(|volume| volume.name != *name) {
-                let request = VolumeRequest {
-                    name: name.clone(),
-                    node: None,
-                    stack: origin.stack.clone(),
-                };
-                let call = Call::<CreateVolume>::new().body(&request);
-                self.remote.send(call).await?;
-            }
         }
         Ok(())
     }
@@ -345,5 +389,13 @@ impl TotalLoss<'_> {
         let hours = age_s / 3_600;
         let minutes = age_s / 60 % 60;
         format!("restored from {source}, which is {hours}h {minutes}m old")
+    }
+}
+
+/// Ignores the refusal of a change to a stack that is already as it should be.
+fn unless_done<T>(sent: Result<T, ApiError>) -> Result<(), Error> {
+    match sent {
+        Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => Ok(()),
+        sent => Ok(sent.map(drop)?),
     }
 }

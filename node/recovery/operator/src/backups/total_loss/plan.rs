@@ -11,9 +11,11 @@ use api_types::volumes::VolumeInfo;
 use backup::Manifest;
 use backup::archive::manifests_of;
 use backup::points;
+use base::types::Index;
 use client::remote::Error;
 use serde::{Deserialize, Serialize};
 use service::Spec;
+use service::restore::RestoreScope;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,8 +24,12 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Plan {
     /// By stack, the points that are newer than the restored state. They replace keys and topics.
     pub(super) later_points: BTreeMap<String, Origin>,
-    /// The stacks whose services are older than their data, and must not start on it.
+    /// The stacks that were stopped, and those whose services are older than their data.
     pub(super) stopped_stacks: BTreeSet<String>,
+    /// The stacks of the restored state that were removed later, or have passed their name on.
+    pub(super) removed_stacks: BTreeSet<String>,
+    /// By stack, the releases that are newer than the restored state.
+    pub(super) releases: BTreeMap<String, LaterRelease>,
     /// By stack, the origins of its volumes. Its consumer groups go back to the oldest one.
     pub(super) rewinds: BTreeMap<String, BTreeSet<Origin>>,
     pub(super) images: BTreeSet<Origin>,
@@ -32,6 +38,14 @@ pub struct Plan {
     pub(super) missing_volumes: BTreeSet<String>,
     /// What the operator must know or do afterwards, one sentence each.
     pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct LaterRelease {
+    pub(super) point: u64,
+    pub(super) scope: RestoreScope,
+    /// The newest release in the restored state. Any other one is the work of an operator.
+    pub(super) replaces: Option<u64>,
 }
 
 /// Names a backup or a restore point.
@@ -55,6 +69,8 @@ struct Planner<'a> {
     specs: &'a [Spec],
     /// Newest first. The first backup among them is the restored one.
     candidates: &'a [Candidate],
+    /// For each stack, the last entry at which it is known not to have existed.
+    removals: BTreeMap<String, Index>,
     plan: Plan,
 }
 
@@ -70,6 +86,7 @@ impl TotalLoss<'_> {
             volumes: &listed.volumes,
             specs: &specs,
             candidates: &candidates,
+            removals: self.later_removals().await?,
             plan: Plan::default(),
         };
         let mut plan = planner.finish();
@@ -108,6 +125,26 @@ impl TotalLoss<'_> {
 
         candidates.sort_by_key(|candidate| Reverse(candidate.manifest.position()));
         Ok(candidates)
+    }
+
+    async fn later_removals(&self) -> Result<BTreeMap<String, Index>, Error> {
+        let restored = self.restored;
+        let mut removals = BTreeMap::new();
+        if restored.ignores_later_points {
+            return Ok(removals);
+        }
+
+        let stacks = points::stacks(&self.repository.storage).await;
+        for stack in stacks.map_err(local)? {
+            let storage = self.repository.of_stack(&stack).storage;
+            let marked = points::removals(&storage, restored.lost_cluster).await;
+            if let Some(index) = marked.map_err(local)?.pop_last()
+                && index > restored.index
+            {
+                removals.insert(stack, index);
+            }
+        }
+        Ok(removals)
     }
 }
 
@@ -150,6 +187,7 @@ impl Candidate {
 impl<'a> Planner<'a> {
     fn finish(mut self) -> Plan {
         self.plan.images.insert(self.restored.origin());
+        self.add_removals();
 
         let mut seen = BTreeSet::new();
         for candidate in self.candidates {
@@ -157,6 +195,7 @@ impl<'a> Planner<'a> {
                 && let Some(point) = &candidate.manifest.point
                 && !point.is_partial
                 && seen.insert(stack)
+                && (self.restored.stacks.contains_key(stack) || !self.is_removed(stack))
             {
                 self.add_stack(stack, candidate);
             }
@@ -170,14 +209,35 @@ impl<'a> Planner<'a> {
         self.plan
     }
 
-    /// Takes all volumes of a stack from its newest point, or from a newer backup that has them.
+    /// The volumes of these stacks come back, as `stack rm` has kept them.
+    fn add_removals(&mut self) {
+        for stack in self.restored.stacks.keys() {
+            if self.is_removed(stack) {
+                self.plan.removed_stacks.insert(stack.clone());
+                self.plan.warnings.push(format!(
+                    "Stack {stack} was removed after the backup, and stays removed"
+                ));
+            }
+        }
+    }
+
+    /// Whether no point of the stack is newer than its removal.
+    fn is_removed(&self, stack: &str) -> bool {
+        let mut candidates = self.candidates.iter();
+        let newest = candidates.find(|it| it.origin.stack.as_deref() == Some(stack));
+        let removal = self.removals.get(stack);
+        removal.is_some_and(|index| newest.is_none_or(|point| point.manifest.index <= *index))
+    }
+
+    /// Takes the lost volumes of a stack from its newest point, or from a newer backup that has them.
     fn add_stack(&mut self, stack: &str, point: &'a Candidate) {
         let is_later = point.manifest.index > self.restored.index;
         let mut names = Vec::from_iter(point.manifest.volumes.iter().map(|it| it.name.as_str()));
-        names.retain(|name| match self.volume(name) {
-            Some(volume) if self.needs_own_source(volume) => false,
-            Some(volume) => is_later || is_lost(volume) && volume.stack.as_deref() == Some(stack),
-            None => is_later,
+        names.retain(|name| {
+            self.volume(name).is_some_and(|volume| {
+                let is_own = is_later || volume.stack.as_deref() == Some(stack);
+                is_own && is_lost(volume) && !self.needs_own_source(volume)
+            })
         });
 
         let has_all = |backup: &&Candidate| {
@@ -190,47 +250,63 @@ impl<'a> Planner<'a> {
             self.add_volume(name, source);
         }
 
-        if self.restored.stacks.contains_key(stack) {
-            self.plan.images.insert(point.origin.clone());
-        }
         if is_later {
-            self.add_later_point(stack, point, &names);
+            self.add_later_point(stack, point);
         } else if source.origin == point.origin && !names.is_empty() {
             self.warn_of_older_data(stack, point);
+        }
+
+        // A later release brings its images along.
+        let is_replaced =
+            self.plan.releases.contains_key(stack) || self.plan.removed_stacks.contains(stack);
+        if self.restored.stacks.contains_key(stack) && !is_replaced {
+            self.plan.images.insert(point.origin.clone());
         }
     }
 
     /// The restored state has the services of the backup. Those may not understand data that a
     /// later release has migrated, and would start with an empty volume if they did not know it.
-    fn add_later_point(&mut self, stack: &str, point: &Candidate, volumes: &[&str]) {
-        let info = points::info(&point.manifest).expect("the manifest is that of a point");
-        let origin = point.origin.clone();
+    fn add_later_point(&mut self, stack: &str, candidate: &Candidate) {
+        let manifest = &candidate.manifest;
+        let point = manifest.point.as_ref().expect("it is a point");
+        let origin = candidate.origin.clone();
         self.plan.later_points.insert(stack.to_owned(), origin);
-
-        let Some(known) = self.restored.stacks.get(stack) else {
-            self.plan.warnings.push(format!(
-                "WARNING: stack {stack} is newer than the backup. Its data is restored, but not \
-                 its services and secrets: apply its Compose file again"
-            ));
-            return;
-        };
-        let is_waited_for = |name: &&str| self.volume(name).is_some_and(is_lost);
-        let is_same_release = known.id == info.stack_id && known.release == info.release;
-        if is_same_release && volumes.iter().all(is_waited_for) {
+        if self.is_removed(stack) {
             return;
         }
 
-        let has_data = !info.volumes.is_empty() || !info.topics.is_empty() || info.keys > 0;
-        let state = if has_data {
+        let mut known = self.restored.stacks.get(stack);
+        if known.take_if(|known| known.id != point.stack_id).is_some() {
+            self.plan.removed_stacks.insert(stack.to_owned());
+        }
+
+        let has_files = |name: &str| self.volume(name).is_some_and(|it| it.copy.is_some());
+        let is_current = known.is_some_and(|known| {
+            known.release == point.release
+                && known.release_fingerprint == point.release_fingerprint
+                && (point.is_stopped || !known.is_stopped)
+                && !known.is_partly_restored
+                && manifest.volumes.iter().all(|it| has_files(&it.name))
+        });
+        if point.is_stopped || !is_current {
             self.plan.stopped_stacks.insert(stack.to_owned());
-            "stays stopped, because its data is newer than its services"
+        }
+        if is_current {
+            return;
+        }
+
+        // Only the restore of a whole stack ends a mixture.
+        let scope = if known.is_some_and(|known| known.is_partly_restored) {
+            RestoreScope::Stack
         } else {
-            "runs an earlier release"
+            RestoreScope::Release
         };
-        self.plan.warnings.push(format!(
-            "WARNING: stack {stack} has changed after the backup, and {state}: apply its Compose \
-             file again"
-        ));
+        let release = LaterRelease {
+            point: manifest.index.0,
+            scope,
+            replaces: known.and_then(|known| known.newest_release),
+        };
+        self.plan.releases.insert(stack.to_owned(), release);
     }
 
     fn warn_of_older_data(&mut self, stack: &str, point: &Candidate) {
@@ -305,7 +381,6 @@ mod tests {
     use super::*;
     use backup::points::Point;
     use backup::volumes::StoredVolume;
-    use base::types::Index;
 
     fn backup(index: u64, volumes: &[&str]) -> Candidate {
         let manifest = Manifest {
@@ -328,9 +403,15 @@ mod tests {
 
     /// The state at entry 50 has release 1 of the stack, and its lost volumes `a` and `b`.
     fn plan(candidates: &[Candidate]) -> Plan {
+        plan_with_removals(candidates, &[])
+    }
+
+    fn plan_with_removals(candidates: &[Candidate], removals: &[(&str, u64)]) -> Plan {
         let known = KnownStack {
             id: 1,
             release: Some(1),
+            newest_release: Some(1),
+            ..KnownStack::default()
         };
         let restored = Restored {
             index: Index(50),
@@ -341,10 +422,14 @@ mod tests {
             name: name.to_owned(),
             stack: Some("shop".to_owned()),
             node_removed: true,
+            copy: Some(base::types::TaskId(1)),
             ..VolumeInfo::default()
         });
 
+        let removals = removals.iter();
+        let removals = removals.map(|(stack, index)| ((*stack).to_owned(), Index(*index)));
         let planner = Planner {
+            removals: removals.collect(),
             restored: &restored,
             volumes: &volumes,
             specs: &[],
@@ -366,18 +451,57 @@ mod tests {
         }
     }
 
+    fn later_point(change: impl FnOnce(&mut Point)) -> Candidate {
+        let mut later = point(60, 1, &["a", "b"]);
+        change(later.manifest.point.as_mut().unwrap());
+        later
+    }
+
     #[test]
-    fn a_stack_stays_stopped_only_if_its_data_is_ahead_of_its_services() {
-        for (later, is_stopped) in [
+    fn a_stack_waits_for_the_release_of_its_point_only_if_that_differs() {
+        let new_secret = later_point(|point| point.release_fingerprint = "other".to_owned());
+        for (later, has_changed) in [
             (point(60, 1, &["a", "b"]), false),
             (point(60, 2, &["a", "b"]), true),
             (point(60, 1, &["a", "b", "new"]), true),
+            (new_secret, true),
         ] {
             let plan = plan(&[later, backup(50, &["a", "b"])]);
 
+            assert!(plan.volumes.keys().eq(["a", "b"]));
             assert!(plan.volumes.values().all(|origin| origin.stack.is_some()));
             assert!(plan.later_points.contains_key("shop"));
-            assert_eq!(plan.stopped_stacks.contains("shop"), is_stopped);
+            assert_eq!(plan.stopped_stacks.contains("shop"), has_changed);
+            assert_eq!(plan.releases.contains_key("shop"), has_changed);
+        }
+    }
+
+    #[test]
+    fn a_stack_that_was_stopped_after_the_backup_stays_stopped() {
+        let plan = plan(&[later_point(|it| it.is_stopped = true), backup(50, &[])]);
+
+        assert!(plan.stopped_stacks.contains("shop") && plan.releases.is_empty());
+    }
+
+    #[test]
+    fn a_stack_gives_way_to_a_later_one_of_its_name() {
+        let plan = plan(&[later_point(|point| point.stack_id = 55), backup(50, &[])]);
+
+        assert!(plan.removed_stacks.contains("shop"));
+        assert_eq!(plan.releases["shop"].replaces, None);
+    }
+
+    #[test]
+    fn a_removed_stack_returns_only_if_it_has_a_later_point() {
+        for (index, is_removed) in [(55, false), (70, true)] {
+            let mut blog = point(61, 1, &["posts"]);
+            blog.origin.stack = Some("blog".to_owned());
+            let candidates = [blog, point(60, 2, &["a", "b"]), backup(50, &[])];
+            let plan = plan_with_removals(&candidates, &[("shop", index), ("blog", index)]);
+
+            assert_eq!(plan.removed_stacks.contains("shop"), is_removed);
+            assert_eq!(plan.releases.len(), if is_removed { 0 } else { 2 });
+            assert!(plan.volumes.keys().eq(["a", "b"]));
         }
     }
 
