@@ -1,8 +1,9 @@
 //! Restores of topics into this cluster, and what the archive of topics reports.
 
 use crate::records::Key;
-use crate::{ArchiveStatus, Streams, TopicRestore, refused};
+use crate::{ArchiveStatus, REPLICAS_MAX, Streams, TopicRestore, refused};
 use base::error::Refusal;
+use base::feature_level::V0_3;
 use base::records::{EntryContext, Refused, refuse};
 use base::types::GroupId;
 use std::collections::BTreeSet;
@@ -62,6 +63,12 @@ impl Streams {
                 offline,
                 at,
             )?;
+            // It gets its other replicas when brokers join, as after the restore of a cluster.
+            if at.feature_level >= V0_3
+                && let Some(topic) = self.topics.get_mut(name)
+            {
+                topic.replicas = restore.replicas.min(REPLICAS_MAX);
+            }
         } else if old.len() < restore.partitions as usize {
             self.grow_topic(name, restore.partitions, offline, at)?;
         }
@@ -154,6 +161,31 @@ mod tests {
     use super::*;
     use crate::Broker;
     use base::types::NodeId;
+
+    #[test]
+    fn a_topic_that_is_restored_on_one_broker_regains_its_replicas() {
+        let at = EntryContext {
+            feature_level: V0_3,
+            ..EntryContext::default()
+        };
+        let restore = TopicRestore {
+            id: 7,
+            partitions: 1,
+            replicas: 3,
+            ..TopicRestore::default()
+        };
+        let mut streams = Streams::default();
+        streams.brokers.insert(NodeId(1), Broker::default());
+        assert!(streams.begin_restore("a", &restore, at).is_ok());
+        assert!(streams.end_restore("a", 7, at).is_ok());
+
+        for node in [2, 3] {
+            streams.brokers.insert(NodeId(node), Broker::default());
+        }
+        streams.replace_missing_replicas(at);
+        let group = streams.topics.get("a").unwrap().partitions[0];
+        assert_eq!(streams.partitions.get(&group).unwrap().replicas.len(), 3);
+    }
 
     #[test]
     fn a_restore_waits_for_the_old_replicas_and_is_not_repeated_by_a_late_request() {
