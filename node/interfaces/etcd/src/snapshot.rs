@@ -97,6 +97,7 @@ async fn take(call: &Call) -> Result<Manifest, Status> {
         sealed,
         storage_key: 0,
         left_out: Default::default(),
+        stacks: None,
         topics: None,
         point: None,
         volumes: Vec::new(),

@@ -7,7 +7,7 @@ use cluster_types::backup_schedule::{BackupSchedule, BackupStatus, LockStep};
 use cluster_types::retention::Retention;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A snapshot for a backup. Its file can be read until it has been idle for ten minutes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -48,6 +48,9 @@ pub struct BackupSnapshot {
     /// needs it, or this site runs no services.
     #[serde(default)]
     pub images: BTreeMap<String, bool>,
+    /// The names of all stacks. Absent from a manager of version 0.2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stacks: Option<BTreeSet<String>>,
 }
 
 /// The topics after all changes that were acknowledged before the request.

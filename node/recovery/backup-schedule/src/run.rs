@@ -4,6 +4,7 @@ use crate::job::{Job, Jobs, redact};
 use crate::{Setup, storage};
 use cluster_types::backup_schedule::{BackupReport, BackupSchedule, CREDENTIALS_SECRET, NotPruned};
 use manager_api::Handle;
+use operator::backups::prune::StackState;
 use operator::backups::topics::TopicChoice;
 use operator::backups::volumes::VolumeChoice;
 use operator::backups::{self, Options, Repository, prune};
@@ -92,18 +93,21 @@ async fn create(
         .retention
         .filter(|_| created.is_ok() && report.not_pruned.is_none())
     {
-        // A restore needs its point, however old that is.
-        let is_restoring = |stack: &str| job.handle.cluster().fleet.is_restoring(stack);
-        let pruned = Box::pin(prune::prune_points(
-            &repository,
-            retention,
-            false,
-            is_restoring,
-        ))
-        .await;
+        let state_of = |stack: &str| stack_state(&job.handle.cluster(), stack);
+        let pruned = Box::pin(prune::prune_points(&repository, retention, false, state_of)).await;
         report.not_pruned = pruned.err().map(prune::not_pruned);
     }
     Ok(report)
+}
+
+fn stack_state(cluster: &ClusterState, stack: &str) -> StackState {
+    if cluster.fleet.is_restoring(stack) {
+        StackState::Restoring
+    } else if cluster.fleet.stacks.contains_key(stack) {
+        StackState::Exists
+    } else {
+        StackState::Unknown
+    }
 }
 
 #[expect(clippy::disallowed_methods, reason = "runs on an I/O thread")]

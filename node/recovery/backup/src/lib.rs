@@ -10,7 +10,8 @@
 //! [`log`](mod@log), the entries after a backup; [`topics`], the records of partitions;
 //! [`records`], those after a backup; [`volumes`]; [`images`] and their [`tar_objects`];
 //! [`encryption`] of all these objects, and its [`keys`]; [`retention`], which backups stay;
-//! [`prune`], removing the others; [`removal`], of objects that backups share; [`usage`], sizes;
+//! [`prune`], removing the others; [`census`], which stacks were removed;
+//! [`removal`], of objects that backups share; [`usage`], sizes;
 //! [`points`], the restore points of stacks; [`successors`], where restored clusters continue;
 //! [`seed`], its keys for a standby site; [`fetched`], what a restore starts from;
 //! [`restored`], what it has made.
@@ -19,6 +20,7 @@
 //! the crate `restore` creates a cluster from it.
 
 pub mod archive;
+pub mod census;
 pub mod encryption;
 pub mod fetched;
 pub mod file;

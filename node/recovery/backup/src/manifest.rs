@@ -67,6 +67,10 @@ pub struct Manifest {
     /// data`. Retention tells them from removed ones by this.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub left_out: BTreeSet<String>,
+    /// The names of the cluster's stacks. The restore points of all others may expire. None: it is
+    /// a restore point, or its manager did not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stacks: Option<BTreeSet<String>>,
     /// None if the cluster has no topics, or if the backup is only a snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topics: Option<Topics>,

@@ -2,9 +2,10 @@
 //! [`Plan::new`] only reads, and [`Plan::carry_out`] deletes.
 
 use super::archive::list;
+use super::census::Absence;
 use super::manifest::{Manifest, Position, parse_name};
 use super::removal::{self, Inventory};
-use super::retention::{Point, Verdict, judge, last_count, trusted_now_ms};
+use super::retention::{Point, Verdict, judge, judge_by_age, keep_newest, last_count, trusted_now_ms};
 use super::topics::backup_of;
 use super::{Error, log, records};
 use base::types::{ClusterId, Index};
@@ -45,15 +46,21 @@ struct Horizon {
 
 impl Plan {
     /// `verified` is a backup that the caller has just created. A later one then stays, but does
-    /// not count: it belongs to another command, which may still withdraw it.
+    /// not count: it belongs to another command, which may still withdraw it. With an `absence`,
+    /// these are the points of a stack that may have been removed, and all of them can expire.
     pub async fn new(
         storage: &Storage,
         cluster: ClusterId,
         policy: &Retention,
         verified: Option<Position>,
+        absence: Option<Absence>,
         now_ms: u64,
     ) -> Result<Plan, Error> {
         let (mut judged, corrupt) = read_all(storage, cluster).await?;
+        let newest_corrupt = corrupt.iter().filter_map(|name| parse_name(name)).max();
+        let newest = newest_corrupt.max(judged.last().map(Manifest::position));
+        let absence = absence.filter(|it| newest.is_none_or(|point| point.index < it.backup.index));
+
         let is_judged = |backup: &Manifest| verified.is_none_or(|last| backup.position() <= last);
         let later = judged.split_off(judged.partition_point(is_judged));
 
@@ -64,12 +71,19 @@ impl Plan {
 
         let mut verdicts = BTreeMap::new();
         for backups in [&Vec::from_iter(&judged), &intact] {
-            for (backup, verdict) in backups.iter().zip(judge(policy, &points(backups), now_ms)) {
+            let judgement = match absence {
+                Some(absence) => judge_removed(policy, &points(backups), absence),
+                None => judge(policy, &points(backups), now_ms),
+            };
+            for (backup, verdict) in backups.iter().zip(judgement) {
                 let known = verdicts.entry(backup.position()).or_insert(verdict);
                 *known = verdict.max(*known);
             }
         }
-        let horizon = Horizon::new(policy, &intact, &verdicts, now_ms);
+        let horizon = match absence {
+            Some(absence) => Some(Horizon::of_removed(absence)),
+            None => Horizon::new(policy, &intact, &verdicts, now_ms),
+        };
 
         let is_removed = |backup: &Manifest| verdicts[&backup.position()] == Verdict::Remove;
         let (removed, mut kept): (Vec<_>, Vec<_>) = judged.into_iter().partition(is_removed);
@@ -161,6 +175,23 @@ impl Horizon {
             time_ms,
         })
     }
+
+    /// No point may be left, and objects must still go after a crash between their deletions.
+    fn of_removed(absence: Absence) -> Self {
+        Horizon {
+            archive: Index(0),
+            position: absence.backup,
+            time_ms: absence.now_ms.saturating_sub(UNFINISHED_MS_MAX),
+        }
+    }
+}
+
+fn judge_removed(policy: &Retention, points: &[Point], absence: Absence) -> Vec<Verdict> {
+    let mut verdicts = judge_by_age(policy, points, absence.now_ms);
+    if absence.is_recent {
+        keep_newest(policy, points, &mut verdicts);
+    }
+    verdicts
 }
 
 /// The manifests of a cluster, oldest first, and the names of its corrupt backups. Fails if one
@@ -188,7 +219,7 @@ pub(crate) async fn read_all(
     Ok((manifests, corrupt))
 }
 
-fn points(backups: &[&Manifest]) -> Vec<Point> {
+pub(crate) fn points(backups: &[&Manifest]) -> Vec<Point> {
     backups.iter().copied().map(point).collect()
 }
 

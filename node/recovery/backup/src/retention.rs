@@ -32,11 +32,13 @@ pub enum Verdict {
 
 /// Returns the verdict on each of `points`, which are ordered oldest first.
 pub fn judge(policy: &Retention, points: &[Point], now_ms: u64) -> Vec<Verdict> {
-    let mut verdicts = vec![Verdict::Remove; points.len()];
-    let Some(newest) = points.last() else {
-        return verdicts;
-    };
+    let mut verdicts = judge_by_age(policy, points, trusted_now_ms(policy, points, now_ms));
+    keep_newest(policy, points, &mut verdicts);
+    verdicts
+}
 
+/// The first half of [`judge`]. It may remove all points, so the caller must trust `now_ms`.
+pub(crate) fn judge_by_age(policy: &Retention, points: &[Point], now_ms: u64) -> Vec<Verdict> {
     let all = Vec::from_iter(0..points.len());
     let mut complete = all.clone();
     complete.retain(|&index| points[index].is_complete);
@@ -47,23 +49,32 @@ pub fn judge(policy: &Retention, points: &[Point], now_ms: u64) -> Vec<Verdict> 
         }
     }
 
-    let last_copies = newest.lacks.iter();
-    for &index in last_copies.filter_map(|item| copies.get(item)?.last()) {
-        verdicts[index] = Verdict::LastCopy;
-    }
-
-    let now_ms = trusted_now_ms(policy, points, now_ms);
+    let mut verdicts = vec![Verdict::Remove; points.len()];
     for series in [&all, &complete].into_iter().chain(copies.values()) {
         for index in thin(policy, points, series, now_ms) {
             verdicts[index] = Verdict::Keep;
         }
     }
+    verdicts
+}
 
-    for &index in complete.iter().rev().take(last_count(policy)) {
+/// The second half of [`judge`]: what stays whatever its age is.
+pub(crate) fn keep_newest(policy: &Retention, points: &[Point], verdicts: &mut [Verdict]) {
+    let Some(newest) = points.last() else {
+        return;
+    };
+
+    for item in &newest.lacks {
+        if let Some(index) = points.iter().rposition(|point| point.has.contains(item)) {
+            verdicts[index] = verdicts[index].max(Verdict::LastCopy);
+        }
+    }
+
+    let complete = (0..points.len()).filter(|&index| points[index].is_complete);
+    for index in complete.rev().take(last_count(policy)) {
         verdicts[index] = Verdict::Keep;
     }
     verdicts[points.len() - 1] = Verdict::Keep;
-    verdicts
 }
 
 /// The time from which ages count: the earliest of `now_ms` and the times of the newest points. So

@@ -6,6 +6,7 @@
 
 mod encryption;
 mod log;
+mod removed_stacks;
 mod retention;
 mod topics;
 
@@ -140,7 +141,7 @@ impl World {
 /// Prunes all but the `last` backups up to `newest`. Returns the names of those removed.
 async fn remove_old(storage: &Storage, newest: Position, last: u32) -> Result<Vec<String>, Error> {
     let policy = Retention::of_count(last, 0);
-    let plan = Plan::new(storage, newest.cluster, &policy, Some(newest), u64::MAX).await?;
+    let plan = Plan::new(storage, newest.cluster, &policy, Some(newest), None, u64::MAX).await?;
     plan.carry_out(storage).await?;
     Ok(plan.removed.iter().map(Manifest::object_name).collect())
 }
@@ -197,6 +198,7 @@ fn snapshot_file(
         images: Default::default(),
         storage_key: 0,
         left_out: Default::default(),
+        stacks: None,
         recovery_key: sealed.map(|(key, _)| key.pair().public()),
         sealed: sealed
             .map(seal)

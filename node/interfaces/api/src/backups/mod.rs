@@ -129,6 +129,7 @@ pub(crate) async fn snapshot(call: ApiRequest) -> Result<BackupSnapshot, Error> 
         topics: topics::definitions(&cluster.streams),
         // The snapshot lies between these states.
         images: uploaded_images([&*before, &*cluster]),
+        stacks: Some(&before.fleet.stack_names() | &cluster.fleet.stack_names()),
     })
 }
 

@@ -6,7 +6,7 @@ use backup::Manifest;
 use clap::Args;
 use cluster_types::retention::{DAY_MS, Retention};
 use operator::backups::Repository;
-use operator::backups::prune::{self, PruneOptions};
+use operator::backups::prune::{self, PruneOptions, StackState};
 use rt::storage::Error as StorageError;
 use serde_json::json;
 use std::time::Duration;
@@ -100,7 +100,7 @@ pub(super) async fn prune(
         corrupt.extend(plan.corrupt);
     }
 
-    let points = prune::prune_points(repository, retention, is_dry_run, |_| false).await;
+    let points = prune::prune_points(repository, retention, is_dry_run, |_| StackState::Unknown).await;
     let points = points.map_err(|error| failed(&error))?;
 
     let verb = if is_dry_run {
@@ -116,7 +116,9 @@ pub(super) async fn prune(
     for (stack, plan) in &points {
         let count = plan.removed.len();
         let total = count + plan.kept.len();
-        text += &format!("{verb} {count} of {total} restore points of stack {stack}\n");
+        if total > 0 {
+            text += &format!("{verb} {count} of {total} restore points of stack {stack}\n");
+        }
         corrupt.extend(
             plan.corrupt
                 .iter()

@@ -296,7 +296,7 @@ async fn thinning_frees_the_middle_but_spares_a_slow_backup_beside_it() {
         all_ms: 0,
         ..Retention::default()
     };
-    let plan = Plan::new(&world.storage, slow.cluster, &policy, None, u64::MAX)
+    let plan = Plan::new(&world.storage, slow.cluster, &policy, None, None, u64::MAX)
         .await
         .unwrap();
     plan.carry_out(&world.storage).await.unwrap();

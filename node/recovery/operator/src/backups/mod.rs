@@ -385,6 +385,7 @@ fn manifest(taken: &BackupSnapshot, tag: Option<String>) -> Result<Manifest, Err
         images: Default::default(),
         storage_key: 0,
         left_out: BTreeSet::new(),
+        stacks: taken.stacks.clone(),
         recovery_key: key
             .map(serde_json::from_value)
             .transpose()

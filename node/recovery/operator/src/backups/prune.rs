@@ -3,13 +3,14 @@
 
 use super::Repository;
 use backup::Manifest;
+use backup::census::{Absence, Census};
 use backup::manifest::{Position, parse_name};
 use backup::prune::Plan;
 use base::types::ClusterId;
 use cluster_types::backup_schedule::NotPruned;
 use cluster_types::retention::Retention;
 use rt::storage::Error as StorageError;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub struct PruneOptions {
     pub retention: Retention,
@@ -19,11 +20,29 @@ pub struct PruneOptions {
     pub is_dry_run: bool,
 }
 
+/// What a pruner knows about a stack, besides what the storage says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StackState {
+    Unknown,
+    Exists,
+    /// A restore needs its point, however old that is.
+    Restoring,
+}
+
 /// Prunes the backups of one cluster, and everything that only they need.
 pub async fn prune(
     repository: &Repository,
     cluster: ClusterId,
     options: &PruneOptions,
+) -> Result<Plan, backup::Error> {
+    prune_with(repository, cluster, options, None).await
+}
+
+async fn prune_with(
+    repository: &Repository,
+    cluster: ClusterId,
+    options: &PruneOptions,
+    absence: Option<Absence>,
 ) -> Result<Plan, backup::Error> {
     let (storage, now_ms) = (&repository.storage, repository.env.clock.wall_ms());
     let plan = Plan::new(
@@ -31,6 +50,7 @@ pub async fn prune(
         cluster,
         &options.retention,
         options.verified,
+        absence,
         now_ms,
     )
     .await?;
@@ -44,13 +64,13 @@ pub async fn prune(
     Ok(plan)
 }
 
-/// Prunes the restore points of each stack by itself, so that each keeps its newest ones. One that
-/// fails does not stop the others. Returns the plans by stack.
+/// Prunes the restore points of each stack by itself, so that each keeps its newest ones unless it
+/// was removed. One that fails does not stop the others. Returns the plans by stack.
 pub async fn prune_points(
     repository: &Repository,
     retention: Retention,
     is_dry_run: bool,
-    is_spared: impl Fn(&str) -> bool,
+    state_of: impl Fn(&str) -> StackState,
 ) -> Result<Vec<(String, Plan)>, backup::Error> {
     let options = PruneOptions {
         retention,
@@ -58,21 +78,58 @@ pub async fn prune_points(
         is_dry_run,
     };
 
+    let stacks = backup::points::stacks(&repository.storage).await?;
+    if stacks.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut censuses = BTreeMap::new();
+    for cluster in clusters(repository).await? {
+        censuses.insert(cluster, Census::read(&repository.storage, cluster).await?);
+    }
+
     let mut plans = Vec::new();
     let mut first_error = None;
-    for stack in backup::points::stacks(&repository.storage).await? {
-        if is_spared(&stack) {
+    for stack in stacks {
+        let state = state_of(&stack);
+        if state == StackState::Restoring {
             continue;
         }
+
+        // An interrupted run may have left data of a cluster that has no points any more.
         let points = repository.of_stack(&stack);
-        for cluster in clusters(&points).await? {
-            match Box::pin(prune(&points, cluster, &options)).await {
+        let mut owners = clusters(&points).await?;
+        owners.extend(censuses.keys());
+        for cluster in owners {
+            let census = censuses.get(&cluster);
+            let census = census.filter(|_| state == StackState::Unknown);
+            let pruning = prune_stack(&points, &stack, cluster, census, &options);
+            match Box::pin(pruning).await {
                 Ok(plan) => plans.push((stack.clone(), plan)),
                 Err(error) => first_error = first_error.or(Some(error)),
             }
         }
     }
     first_error.map_or(Ok(plans), Err)
+}
+
+/// Without a `census`, the stack counts as existing.
+async fn prune_stack(
+    points: &Repository,
+    stack: &str,
+    cluster: ClusterId,
+    census: Option<&Census>,
+    options: &PruneOptions,
+) -> Result<Plan, backup::Error> {
+    let now_ms = points.env.clock.wall_ms();
+    let absence = census.and_then(|census| census.absence(stack, &options.retention, now_ms));
+    let plan = prune_with(points, cluster, options, absence).await?;
+
+    if let Some(index) = census.and_then(Census::index)
+        && !options.is_dry_run
+    {
+        backup::points::forget_removals(&points.storage, cluster, index).await?;
+    }
+    Ok(plan)
 }
 
 /// The clusters that have backups in the storage.
