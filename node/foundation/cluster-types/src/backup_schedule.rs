@@ -194,6 +194,14 @@ impl BackupSchedule {
         }
     }
 
+    /// Whether backups and restore points have the records of a topic.
+    pub fn includes_topic(&self, topic: &str) -> bool {
+        let lists = |names: &[String]| names.iter().any(|name| name == topic);
+        !self.without_topics
+            && (self.topics.is_empty() || lists(&self.topics))
+            && !lists(&self.excluded_topics)
+    }
+
     pub fn retention(&self) -> Retention {
         let of_count = || Retention::of_count(self.keep, self.interval_ms);
         self.retention.unwrap_or_else(of_count)

@@ -80,7 +80,7 @@ impl Setup<'_> {
         record.owns_name = true;
         self.host.say(&format!(
             "This machine will replace the previous {name}. Services wait for the volumes that \
-             were lost with it: see `seaworthy backup restore-volumes --help`."
+             were lost with it: `seaworthy service explain` names the command that restores them."
         ));
         Ok(())
     }

@@ -3,7 +3,7 @@
 use crate::Fleet;
 use crate::counts::count_tasks;
 use scheduler::model::{Service, Task};
-use scheduler::{Explainer, Explanation};
+use scheduler::{Explainer, Explanation, Reason};
 use service::status::{Phase, REPLACEMENT_MESSAGE};
 use service::{Desired, State};
 use std::cmp::Reverse;
@@ -17,6 +17,9 @@ const LISTED_TASKS_MAX: usize = 200;
 
 /// Maximum number of reasons for pending tasks in the summary.
 const LISTED_REASONS_MAX: usize = 10;
+
+/// What the scheduler and workers advise for a lost volume. They know nothing of restore points.
+const RESTORE_VOLUMES: &str = "backup restore-volumes";
 
 /// A task with the reason for its state.
 pub struct TaskReason<'a> {
@@ -40,6 +43,37 @@ impl<'a> TaskReason<'a> {
             reason,
             placement_error: waits,
         }
+    }
+
+    /// Advises `stack restore` for a lost volume that a restore point has. The log records reasons
+    /// without this, because the advice changes with the backup schedule.
+    pub fn with_restore_advice(mut self, fleet: &Fleet) -> Self {
+        if !self.reason.contains(RESTORE_VOLUMES) {
+            return self;
+        }
+
+        let mut mounts = self.task.volumes.iter();
+        let mut command = mounts.find_map(|mount| fleet.volume_restore_command(&mount.volume));
+        if let Some(explanation) = &mut self.placement_error {
+            command = None;
+            for (_, reason) in &mut Arc::make_mut(explanation).workers {
+                if let Reason::VolumeElsewhere {
+                    volume,
+                    unavailable_reason,
+                    ..
+                } = reason
+                    && let Some(advice) = fleet.volume_restore_command(volume)
+                {
+                    *unavailable_reason = unavailable_reason.replace(RESTORE_VOLUMES, &advice).into();
+                    command = Some(advice);
+                }
+            }
+        }
+
+        if let Some(command) = command {
+            self.reason = self.reason.replace(RESTORE_VOLUMES, &command);
+        }
+        self
     }
 }
 

@@ -12,6 +12,7 @@ use base::types::{ServiceId, TaskId, WorkerId};
 use service::constraint::Constraint;
 use service::spec::{Amounts, Mode, Mount, Spec};
 use service::status::Availability;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -58,7 +59,7 @@ pub enum Reason {
         /// Name of the worker that holds the volume.
         worker: String,
         /// Why that worker accepts no tasks, or keeps the volume. May be empty.
-        unavailable_reason: &'static str,
+        unavailable_reason: Cow<'static, str>,
     },
     /// A new volume must be placed with one that is on another worker.
     #[error("volume {volume} belongs on {worker}, because services mount it together with {other}")]
@@ -453,7 +454,7 @@ fn volume_is_reachable(
     Err(Reason::VolumeElsewhere {
         volume: volume.clone(),
         worker: view.worker_name(place),
-        unavailable_reason,
+        unavailable_reason: unavailable_reason.into(),
     })
 }
 

@@ -367,7 +367,8 @@ fn of_all_but_task_counts(
     }
     found.extend(crate::cluster::fitness::conditions(&cluster.fleet.view));
     found.extend(crate::traffic::floating_ips::conditions(&cluster.fleet));
-    found.extend(crate::volumes::replicas::conditions(&cluster.fleet.view));
+    let volumes = crate::volumes::replicas::conditions(&cluster.fleet.view).into_iter();
+    found.extend(volumes.map(|it| crate::stacks::restore::with_advice(&cluster.fleet, it)));
     found.extend(certificates::conditions(
         &cluster.fleet,
         api.clock.wall_ms(),
@@ -516,15 +517,15 @@ fn of_topics(api: &Api) -> Vec<HealthCondition> {
             rebuild_advice(&topic.name),
         );
         let lost = cluster.streams.lost_partitions(&topic.name) as u32;
+        let restore_advice;
         let (kind, count, what) = if groups.any(|group| cluster.streams.is_restoring(*group)) {
-            let what = "wait for `backup restore-topic`; if it was interrupted, run it again";
-            (Kind::TopicUnavailable, topic.without_leader, what)
+            restore_advice = unfinished_topic_advice(&cluster.fleet, &topic.name);
+            (Kind::TopicUnavailable, topic.without_leader, &*restore_advice)
         } else if unavailable > 0 && rebuildable > 0 {
             (Kind::TopicUnavailable, rebuildable, advice.as_str())
         } else if unavailable > 0 && lost > 0 {
-            let what = "have lost all replicas: use `seaworthy backup restore-topic`, or \
-                        `seaworthy topic rm`";
-            (Kind::TopicUnavailable, lost, what)
+            restore_advice = lost_topic_advice(&cluster, &topic.name);
+            (Kind::TopicUnavailable, lost, &*restore_advice)
         } else if unavailable > 0 {
             let what = "are unavailable: they have no leader";
             (Kind::TopicUnavailable, unavailable, what)
@@ -548,6 +549,31 @@ fn of_topics(api: &Api) -> Vec<HealthCondition> {
     }
     observed(api).without_leader = without_leader;
     found
+}
+
+fn unfinished_topic_advice(fleet: &Fleet, topic: &str) -> String {
+    match stream::topics::stack_of(topic) {
+        Some(stack) if fleet.is_restoring(stack) => {
+            format!("wait for the restore of stack {stack}")
+        }
+        Some(stack) if fleet.has_mixture(stack) => {
+            format!("are only partly restored: run `seaworthy stack restore {stack}` again")
+        }
+        _ => "wait for `backup restore-topic`; if it was interrupted, run it again".to_owned(),
+    }
+}
+
+fn lost_topic_advice(cluster: &ClusterState, topic: &str) -> String {
+    let schedule = cluster.backup_status.schedule.as_ref();
+    let is_stored = schedule.is_some_and(|schedule| schedule.includes_topic(topic));
+    let stack = stream::topics::stack_of(topic);
+
+    // No point of the present can be taken while a partition is unreadable.
+    let command = match stack.filter(|stack| is_stored && cluster.fleet.has_points(stack)) {
+        Some(stack) => format!("stack restore {stack} --topic {topic} --no-restore-point"),
+        None => "backup restore-topic".to_owned(),
+    };
+    format!("have lost all replicas: use `seaworthy {command}`, or `seaworthy topic rm`")
 }
 
 fn rebuild_advice(topic: &str) -> String {

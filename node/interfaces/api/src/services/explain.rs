@@ -36,6 +36,7 @@ pub(crate) async fn explain(call: ApiRequest) -> Result<ExplainAnswer, Error> {
     let stories: Vec<TaskReason> = tasks
         .into_iter()
         .map(|task| TaskReason::of(&cluster.fleet, &mut explainer, service, task))
+        .map(|story| story.with_restore_advice(&cluster.fleet))
         .collect();
     let mut summary = summary(&cluster.fleet, service, &stories, leaderless);
     if let Some(prefix) = service.current.spec.builtin_prefix() {

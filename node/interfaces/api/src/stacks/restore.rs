@@ -11,7 +11,7 @@ use api_types::header::WriteHeader;
 use api_types::params::STACK;
 use api_types::stacks::{NewSecret, PointsResponse, RestoreSubmitted, StackRestoreRequest};
 use base::error::{Code, Error};
-use fleet::Command;
+use fleet::{Command, Fleet};
 use fleet::stack::recovery::RecoveryChange;
 use fleet::stack::{Stack, Submission, plan};
 use manager::dry_run::refusal_error;
@@ -119,6 +119,16 @@ pub(crate) fn conditions(cluster: &ClusterState, now_ms: u64) -> Vec<HealthCondi
         }
     }
     found
+}
+
+/// Names the command that restores a lost volume, if a restore point has it.
+pub(crate) fn with_advice(fleet: &Fleet, mut condition: HealthCondition) -> HealthCondition {
+    if condition.kind == ConditionKind::VolumeLost.of("", "").kind
+        && let Some(command) = fleet.volume_restore_command(&condition.object)
+    {
+        condition.next = format!("seaworthy {command}; or see: seaworthy volume promote --help");
+    }
+    condition
 }
 
 /// The greatest age of any stack's newest point. Zero if no stack gets points.

@@ -64,7 +64,16 @@ Examples:
   seaworthy backup restore-topic orders --partition 3 --replace
 
 Records keep their offsets and timestamps, and consumer group offsets are restored. Clients wait
-until the restore is complete. If it is interrupted, run it again.";
+until the restore is complete. If it is interrupted, run it again. For a topic of a stack, use
+`seaworthy stack restore STACK --topic TOPIC`.";
+
+const RESTORE_IMAGES_HELP: &str = "\
+Use it after `seaworthy backup restore`. `seaworthy stack restore` and `seaworthy init
+--from-backup` bring the images along.";
+
+const RESTORE_VOLUMES_HELP: &str = "\
+For a volume of a stack, use `seaworthy stack restore STACK --volume VOLUME`, whose restore points
+are newer. Use this command also for what no point has: an `x-backup` dump, or a backup of 0.2.";
 
 const RESTIC_HELP: &str = "\
 Example:
@@ -199,7 +208,7 @@ pub enum Backup {
         #[command(flatten)]
         topics: TopicFlags,
     },
-    /// Restore a topic or partition into the running cluster
+    /// Restore a topic that belongs to no stack, or one of its partitions
     #[command(after_help = RESTORE_TOPIC_HELP)]
     RestoreTopic {
         /// Name of the topic in the backup
@@ -224,13 +233,15 @@ pub enum Backup {
         to_time: Option<u64>,
     },
     /// Restore the images of a backup to the workers; exit code 7 if an upload fails
+    #[command(after_help = RESTORE_IMAGES_HELP)]
     RestoreImages {
         /// Name of the backup [default: the latest]
         name: Option<String>,
         #[command(flatten)]
         place: StorageArgs,
     },
-    /// Restore lost volumes from a backup; exit code 7 if a volume is not restored
+    /// Restore lost volumes that belong to no stack; exit code 7 if one is not restored
+    #[command(after_help = RESTORE_VOLUMES_HELP)]
     RestoreVolumes {
         /// Name of the backup [default: the latest]
         name: Option<String>,

@@ -344,6 +344,26 @@ impl Fleet {
         coverage
     }
 
+    /// Whether `stack restore` has a point to return to.
+    pub fn has_points(&self, stack: &str) -> bool {
+        let record = self.stacks.get(stack);
+        record.is_some_and(|record| record.recovery.newest_point.is_some())
+    }
+
+    /// The command that brings a lost volume back from the points of its stack, if they have it.
+    pub fn volume_restore_command(&self, name: &str) -> Option<String> {
+        let stack = self.stack_of_volume(name).filter(|it| self.has_points(it))?;
+        let is_covered = self.coverage(stack).lost.iter().any(|it| it.name == name);
+
+        // Only a backup waits for the command that writes a dump.
+        let mut specs = self.stack_services(stack).map(|it| &it.current.spec);
+        let is_dump = specs.any(|spec| {
+            let backup = spec.backup.as_ref().filter(|_| spec.backs_up(name));
+            backup.is_some_and(|it| !it.command.is_empty() && !it.paths.is_empty())
+        });
+        (is_covered && !is_dump).then(|| format!("stack restore {stack} --volume {name}"))
+    }
+
     /// The services of a stack as a point has them: in dependency order, and without the jobs that
     /// have not completed, whose work it therefore lacks.
     pub fn services_for_point(&self, stack: &str) -> Vec<ReleaseService> {
