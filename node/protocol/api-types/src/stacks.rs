@@ -148,6 +148,12 @@ pub struct RestoreSubmitted {
     pub effects: Vec<String>,
     /// What happens to the services afterwards.
     pub changes: Vec<ServiceChange>,
+    /// Whether an earlier restore has left the data partly restored. No point of that is taken.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_partly_restored: bool,
+    /// If so, the point from before that restore. It undoes both.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_undo_point: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

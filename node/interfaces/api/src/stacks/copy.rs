@@ -79,6 +79,8 @@ pub(super) async fn restore(
         stops: Vec::new(),
         effects,
         changes: plan.changes,
+        is_partly_restored: false,
+        earlier_undo_point: None,
     })
 }
 

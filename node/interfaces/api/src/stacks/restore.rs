@@ -69,6 +69,9 @@ pub(crate) async fn restore(
     let specs = users.map(|service| &service.current.spec);
     let stops = Vec::from_iter(specs.filter(|it| !it.stopped).map(|it| it.name.clone()));
 
+    let earlier = fleet.stacks.get(&stack).map(|it| &it.recovery.restore);
+    let unfinished = earlier.and_then(Option::as_ref).filter(|it| it.has_mixture);
+
     let submit = RecoveryChange::Submit {
         point: point.id,
         stack_id: point.stack_id,
@@ -87,6 +90,8 @@ pub(crate) async fn restore(
         stops,
         effects: preview.effects,
         changes,
+        is_partly_restored: unfinished.is_some(),
+        earlier_undo_point: unfinished.and_then(|restore| restore.info.undo_point),
     })
 }
 

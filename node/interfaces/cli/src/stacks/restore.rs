@@ -221,10 +221,18 @@ fn describe(options: &Restore, plan: &RestoreSubmitted, now_ms: u64) -> String {
         point.reason
     );
     text.extend(lines.iter().map(|line| format!("  {}\n", printable(line))));
-    text + if options.no_restore_point {
-        "No point of the present is taken: this CANNOT be undone.\n"
-    } else {
-        "A point of the present is taken first, so this can be undone.\n"
+    text + &describe_undo(plan, options.no_restore_point)
+}
+
+fn describe_undo(plan: &RestoreSubmitted, skips_point: bool) -> String {
+    const PARTLY_RESTORED: &str = "The data is only partly restored, so no point of it is taken";
+    match plan.earlier_undo_point {
+        Some(id) => format!("{PARTLY_RESTORED}. Point {id} has the data from before.\n"),
+        None if plan.is_partly_restored => format!("{PARTLY_RESTORED}: this CANNOT be undone.\n"),
+        None if skips_point => {
+            "No point of the present is taken: this CANNOT be undone.\n".to_owned()
+        }
+        None => "A point of the present is taken first, so this can be undone.\n".to_owned(),
     }
 }
 
@@ -353,4 +361,31 @@ pub(super) fn patient(remote: &Remote) -> Remote {
     let mut remote = remote.clone();
     remote.timeout = remote.timeout.max(STORAGE_TIMEOUT);
     remote
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_new_point_is_promised_for_a_partly_restored_stack() {
+        let mut plan = RestoreSubmitted {
+            place: None,
+            point: Default::default(),
+            stops: Vec::new(),
+            effects: Vec::new(),
+            changes: Vec::new(),
+            is_partly_restored: false,
+            earlier_undo_point: None,
+        };
+        assert!(describe_undo(&plan, false).contains("is taken first"));
+
+        plan.is_partly_restored = true;
+        assert!(describe_undo(&plan, false).contains("CANNOT be undone"));
+
+        plan.earlier_undo_point = Some(7);
+        for skips_point in [false, true] {
+            assert!(describe_undo(&plan, skips_point).contains("Point 7 has the data from before"));
+        }
+    }
 }
