@@ -24,10 +24,11 @@ class Shop:
         self.name = name
         self.replicated = replicated
 
-    def apply(self, version=1):
-        Path("token").write_text("hunter2")
+    def apply(self, version=1, token="hunter2"):
+        Path("token").write_text(token)
         app = {"image": "clients", "command": ["sh", "-c", CONSUME], "restart": "always",
                "volumes": ["data:/data", "files:/files"], "secrets": ["token"],
+               "depends_on": ["kafka"],
                "environment": {"VERSION": str(version), "ETCDCTL_ENDPOINTS": "etcd:2379"},
                "stop_grace_period": "2s", "deploy": {"update_config": {"monitor": "1s"}}}
         self.cluster.apply(json.dumps({
@@ -73,6 +74,11 @@ def schedule(cluster, flags=""):
     cluster.cli("backup schedule run")
 
 
+def is_replicated(cluster, name):
+    topic = next(it for it in cluster.json("topic ls")["topics"] if it["name"] == name)
+    return topic["replicas"] == 3 and topic["under_replicated"] == 0
+
+
 def refused(machine, arguments):
     with pytest.raises(Failure):
         machine.boot(arguments)
@@ -92,6 +98,12 @@ def test_one_command_brings_everything_back_and_volumes_regain_replicas(cluster,
     shop.produce(11, 20)
     shop.run("etcdctl put mode new && echo invoice > /files/invoice")
     cluster.cli("stack backup shop")
+
+    # The backup has nothing of this stack.
+    blog = Shop(cluster, "blog", replicated=True)
+    blog.apply()
+    blog.produce(1, 5)
+    cluster.cli("stack backup blog")
     for machine in cluster:
         machine.wipe()
 
@@ -107,10 +119,18 @@ def test_one_command_brings_everything_back_and_volumes_regain_replicas(cluster,
     assert len(shop.run("kcat -b kafka -C -t orders -e -q").split()) == 21
     spare.cli("floating-ip ls", " up ", seconds=30)
 
+    blog.cluster = spare
+    blog.produce(6, 6)
+    assert blog.rows() == [*range(1, 7)]
+    topic = "_stack.blog.kafka.orders"
+    until("health warns", lambda: f"topic {topic}: " in m4.try_cli("cluster health")[1], 30)
+
     join = re.search(r"seaworthy (join .*)", output)[1]
     m5.boot(join)
     m6.boot(join)
-    spare.cli("volume ls | grep shop-data", "healthy", seconds=120)
+    for volume in "shop-data", "blog-data":
+        spare.cli(f"volume ls | grep {volume}", "healthy", seconds=120)
+    until("the topic has its replicas", lambda: is_replicated(spare, topic), 120)
     assert {node["name"] for node in spare.json("node ls")["nodes"]} == {"m4", "m5", "m6"}
     spare.cli("backup schedule run", "backups/restored/")
     spare.cli("stack backup shop")
@@ -119,33 +139,107 @@ def test_one_command_brings_everything_back_and_volumes_regain_replicas(cluster,
     assert "--storage" in refused(cluster["m1"], RESTORE)
 
 
-def test_a_stack_that_is_newer_than_the_backup_waits_for_its_compose_file(new_cluster, spare):
+def test_each_stack_comes_back_as_of_its_newest_point(new_cluster, spare):
     cluster = new_cluster(size=1)
-    shop = Shop(cluster)
-    blog = Shop(cluster, "blog")
-    shop.apply()
+    shop, blog, wiki, gone, demo = (Shop(cluster, name) for name in "shop blog wiki gone demo".split())
+    for stack in shop, wiki, gone:
+        stack.apply()
     shop.produce(1, 10)
     schedule(cluster)
 
     shop.apply(version=2)
+    shop.apply(version=3, token="changed")
+    wiki.apply(version=2)
+    cluster.cli("stack stop wiki")
     blog.apply()
+    demo.apply()
     for stack in shop, blog:
         stack.produce(11, 20)
+    for stack in shop, blog, wiki, demo:
         cluster.cli(f"stack backup {stack.name}")
+    for name in "gone", "demo":
+        cluster.cli(f"stack rm {name}")
+        until("the storage knows", lambda: any(Path("backups").glob(f"*/{name}/*/*.removed")), 30)
 
     # The new machine has the name and the address of the lost one.
     m1 = cluster["m1"]
     m1.wipe()
     output = m1.boot(RESTORE)
-    assert "stack shop has changed after the backup, and stays stopped" in output, output
-    assert "stack blog is newer than the backup" in output and "FAILED" not in output, output
-    assert m1.try_cli("service exec shop-app -- true")[0] != 0
+    assert "FAILED" not in output and "Stack gone was removed" in output, output
+    assert [it["name"] for it in cluster.json("stack ls")["stacks"]] == ["blog", "shop", "wiki"]
 
-    shop.apply(version=2)
-    blog.apply()
+    assert shop.run("echo $VERSION; cat /run/secrets/token").split() == ["3", "changed"]
     for stack, first in (shop, 1), (blog, 11):
         stack.produce(21, 21)
         assert stack.rows() == [*range(first, 22)]
+
+    assert m1.try_cli("service exec wiki-app -- true")[0] != 0
+    cluster.cli("stack start wiki")
+    assert wiki.run("echo $VERSION").split() == ["2"]
+
+    # The points of the lost cluster still undo its mistakes.
+    cluster.cli("stack points shop", "before release 2")
+    output = cluster.cli("stack restore shop --before-release 2 --yes")
+    assert shop.run("echo $VERSION; cat /run/secrets/token").split() == ["1", "hunter2"]
+    assert shop.rows() == [*range(1, 11)]
+
+    cluster.cli(re.search(r"seaworthy (stack restore .*)", output)[1] + " --yes")
+    assert shop.rows() == [*range(1, 22)]
+    cluster.cli("stack restore demo --yes")
+    demo.run("true")
+
+
+def test_the_advised_commands_restore_a_lost_volume_and_topic(cluster):
+    shop = Shop(cluster)
+    shop.apply()
+    topic = "_stack.shop.kafka.orders"
+    cluster.cli(f"topic create {topic} --replicas 1")
+    shop.produce(1, 10)
+    schedule(cluster)
+    cluster.cli("stack backup shop")
+
+    def lose(name):
+        cluster[name].wipe()
+        cluster.cli(f"node rm --force --lose-records {name}", seconds=90)
+
+    def advice(command, flag):
+        output = next(iter(cluster.running())).try_cli(command)[1]
+        return re.search(rf"stack restore shop {flag} [^`]*", output)
+
+    def follow(command, flag):
+        until(f"{command} advises {flag}", lambda: advice(command, flag), 90)
+        cluster.cli(advice(command, flag)[0] + " --yes")
+
+    worker = cluster.json("volume inspect shop-data")["node"]
+    broker = cluster.json(f"topic inspect {topic}")
+    print(broker)
+    lose(worker)
+    for _ in "data", "files":
+        follow("service explain shop-app", "--volume")
+    assert shop.rows() == [*range(1, 11)]
+
+
+def test_the_points_of_a_removed_stack_expire_with_their_data(new_cluster, spare):
+    cluster = new_cluster(size=1)
+    for name in "shop", "blog":
+        stack = Shop(cluster, name)
+        stack.apply()
+        stack.produce(1, 3)
+    schedule(cluster)
+    for name in "shop", "blog":
+        cluster.cli(f"stack backup {name}")
+    cluster.cli("stack rm blog")
+    cluster.cli("backup schedule run")
+    cluster.cli("stack points blog", "manual")
+    cluster["m1"].power_off()
+
+    def stored(name):
+        files = [it for it in Path("backups/stacks", name).rglob("*") if it.is_file()]
+        return [it for it in files if it.name != "config" and it.parent.name != "keys"]
+
+    cluster["m1"].cli("backup prune --storage backups --recovery-key-file key.txt"
+                      " --keep-daily 0s --keep-last 1")
+    assert stored("shop") and not stored("blog")
 
 
 def test_a_restore_is_checked_first_and_resumes_and_skips_no_archived_record(new_cluster, spare):

@@ -5,7 +5,9 @@ use super::archive::list;
 use super::census::Absence;
 use super::manifest::{Manifest, Position, parse_name};
 use super::removal::{self, Inventory};
-use super::retention::{Point, Verdict, judge, judge_by_age, keep_newest, last_count, trusted_now_ms};
+use super::retention::{
+    Point, Verdict, judge, judge_by_age, keep_newest, last_count, trusted_now_ms,
+};
 use super::topics::backup_of;
 use super::{Error, log, records};
 use base::types::{ClusterId, Index};

@@ -141,7 +141,15 @@ impl World {
 /// Prunes all but the `last` backups up to `newest`. Returns the names of those removed.
 async fn remove_old(storage: &Storage, newest: Position, last: u32) -> Result<Vec<String>, Error> {
     let policy = Retention::of_count(last, 0);
-    let plan = Plan::new(storage, newest.cluster, &policy, Some(newest), None, u64::MAX).await?;
+    let plan = Plan::new(
+        storage,
+        newest.cluster,
+        &policy,
+        Some(newest),
+        None,
+        u64::MAX,
+    )
+    .await?;
     plan.carry_out(storage).await?;
     Ok(plan.removed.iter().map(Manifest::object_name).collect())
 }

@@ -282,7 +282,8 @@ async fn take_over_schedule(
         let parent = Path::new(&source.location);
         create_below(parent, &dir).map_err(|error| file_error(parent, error))?
     };
-    loss.take_over_schedule(plan, &schedule, &source.variables).await
+    loss.take_over_schedule(plan, &schedule, &source.variables)
+        .await
 }
 
 /// Creates the directories of `relative` with the owner and mode of `parent`, because managers may

@@ -64,7 +64,8 @@ impl<'a> TaskReason<'a> {
                 } = reason
                     && let Some(advice) = fleet.volume_restore_command(volume)
                 {
-                    *unavailable_reason = unavailable_reason.replace(RESTORE_VOLUMES, &advice).into();
+                    *unavailable_reason =
+                        unavailable_reason.replace(RESTORE_VOLUMES, &advice).into();
                     command = Some(advice);
                 }
             }

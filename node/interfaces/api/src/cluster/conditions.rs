@@ -520,7 +520,11 @@ fn of_topics(api: &Api) -> Vec<HealthCondition> {
         let restore_advice;
         let (kind, count, what) = if groups.any(|group| cluster.streams.is_restoring(*group)) {
             restore_advice = unfinished_topic_advice(&cluster.fleet, &topic.name);
-            (Kind::TopicUnavailable, topic.without_leader, &*restore_advice)
+            (
+                Kind::TopicUnavailable,
+                topic.without_leader,
+                &*restore_advice,
+            )
         } else if unavailable > 0 && rebuildable > 0 {
             (Kind::TopicUnavailable, rebuildable, advice.as_str())
         } else if unavailable > 0 && lost > 0 {

@@ -11,9 +11,9 @@ use api_types::header::WriteHeader;
 use api_types::params::STACK;
 use api_types::stacks::{NewSecret, PointsResponse, RestoreSubmitted, StackRestoreRequest};
 use base::error::{Code, Error};
-use fleet::{Command, Fleet};
 use fleet::stack::recovery::RecoveryChange;
 use fleet::stack::{Stack, Submission, plan};
+use fleet::{Command, Fleet};
 use manager::dry_run::refusal_error;
 use manager_api::points::Preview;
 use service::release::{ReleaseService, ServiceChange};
@@ -128,7 +128,7 @@ pub(crate) fn conditions(cluster: &ClusterState, now_ms: u64) -> Vec<HealthCondi
 
 /// Names the command that restores a lost volume, if a restore point has it.
 pub(crate) fn with_advice(fleet: &Fleet, mut condition: HealthCondition) -> HealthCondition {
-    if condition.kind == ConditionKind::VolumeLost.of("", "").kind
+    if condition.kind == ConditionKind::VolumeLost
         && let Some(command) = fleet.volume_restore_command(&condition.object)
     {
         condition.next = format!("seaworthy {command}; or see: seaworthy volume promote --help");

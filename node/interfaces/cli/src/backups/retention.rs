@@ -100,7 +100,8 @@ pub(super) async fn prune(
         corrupt.extend(plan.corrupt);
     }
 
-    let points = prune::prune_points(repository, retention, is_dry_run, |_| StackState::Unknown).await;
+    let points =
+        prune::prune_points(repository, retention, is_dry_run, |_| StackState::Unknown).await;
     let points = points.map_err(|error| failed(&error))?;
 
     let verb = if is_dry_run {

@@ -137,8 +137,13 @@ async fn objects_go_after_a_crash_that_has_left_no_point() {
     world.take_points(1..=1).await;
     world.store_backups(50..=55, WITHOUT_SHOP).await;
 
-    let point = points::list(&world.shop(), CLUSTER).await.unwrap().remove(0);
-    removal::withdraw(&world.shop(), &point.object_name()).await.unwrap();
+    let point = points::list(&world.shop(), CLUSTER)
+        .await
+        .unwrap()
+        .remove(0);
+    removal::withdraw(&world.shop(), &point.object_name())
+        .await
+        .unwrap();
     world.prune_shop().await;
     assert!(world.shop().list().await.unwrap().is_empty());
 }

@@ -87,6 +87,7 @@ pub async fn prune_points(
         censuses.insert(cluster, Census::read(&repository.storage, cluster).await?);
     }
 
+    let now_ms = repository.env.clock.wall_ms();
     let mut plans = Vec::new();
     let mut first_error = None;
     for stack in stacks {
@@ -101,9 +102,9 @@ pub async fn prune_points(
         owners.extend(censuses.keys());
         for cluster in owners {
             let census = censuses.get(&cluster);
-            let census = census.filter(|_| state == StackState::Unknown);
-            let pruning = prune_stack(&points, &stack, cluster, census, &options);
-            match Box::pin(pruning).await {
+            let absence = census.and_then(|census| census.absence(&stack, &retention, now_ms));
+            let absence = absence.filter(|_| state == StackState::Unknown);
+            match Box::pin(prune_stack(&points, cluster, census, absence, &options)).await {
                 Ok(plan) => plans.push((stack.clone(), plan)),
                 Err(error) => first_error = first_error.or(Some(error)),
             }
@@ -112,16 +113,14 @@ pub async fn prune_points(
     first_error.map_or(Ok(plans), Err)
 }
 
-/// Without a `census`, the stack counts as existing.
+/// Also deletes the removal markers that the newest backup has made redundant.
 async fn prune_stack(
     points: &Repository,
-    stack: &str,
     cluster: ClusterId,
     census: Option<&Census>,
+    absence: Option<Absence>,
     options: &PruneOptions,
 ) -> Result<Plan, backup::Error> {
-    let now_ms = points.env.clock.wall_ms();
-    let absence = census.and_then(|census| census.absence(stack, &options.retention, now_ms));
     let plan = prune_with(points, cluster, options, absence).await?;
 
     if let Some(index) = census.and_then(Census::index)

@@ -352,7 +352,9 @@ impl Fleet {
 
     /// The command that brings a lost volume back from the points of its stack, if they have it.
     pub fn volume_restore_command(&self, name: &str) -> Option<String> {
-        let stack = self.stack_of_volume(name).filter(|it| self.has_points(it))?;
+        let stack = self
+            .stack_of_volume(name)
+            .filter(|it| self.has_points(it))?;
         let is_covered = self.coverage(stack).lost.iter().any(|it| it.name == name);
 
         // Only a backup waits for the command that writes a dump.

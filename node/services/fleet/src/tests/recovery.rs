@@ -342,3 +342,23 @@ fn a_copy_that_has_written_nothing_deletes_nothing() {
     test.apply_ok(remove_copy());
     assert!(!test.cluster.fleet.stacks.contains_key("copy"));
 }
+
+#[test]
+fn a_restored_release_skips_the_numbers_of_a_lost_cluster() {
+    let mut test = TestFleet::deployed();
+    let fingerprint = test.cluster.fleet.release_fingerprint("shop");
+    test.apply_ok(control(StackAction::Stop));
+    assert!(test.cluster.fleet.is_stack_stopped("shop"));
+    assert_eq!(test.cluster.fleet.release_fingerprint("shop"), fingerprint);
+
+    test.submit_restore(RestoreScope::Release);
+    let attempt = test.begin_writing();
+    let mut release = plan::restore(&test.cluster.fleet, "shop", 1, &with_database(2)).submission;
+    release.number_min = 8;
+    test.apply_ok(step(attempt, RecoveryStep::Finish(Some(Box::new(release)))));
+
+    assert_eq!(test.settle().number, 8);
+    assert_eq!(test.images(), "db:1 web:2 worker:2");
+    assert!(!test.cluster.fleet.is_stack_stopped("shop"));
+    assert_ne!(test.cluster.fleet.release_fingerprint("shop"), fingerprint);
+}
