@@ -141,7 +141,8 @@ def test_one_command_brings_everything_back_and_volumes_regain_replicas(cluster,
 
 def test_each_stack_comes_back_as_of_its_newest_point(new_cluster, spare):
     cluster = new_cluster(size=1)
-    shop, blog, wiki, gone, demo = (Shop(cluster, name) for name in "shop blog wiki gone demo".split())
+    names = "shop", "blog", "wiki", "gone", "demo"
+    shop, blog, wiki, gone, demo = (Shop(cluster, name) for name in names)
     for stack in shop, wiki, gone:
         stack.apply()
     shop.produce(1, 10)
@@ -189,34 +190,31 @@ def test_each_stack_comes_back_as_of_its_newest_point(new_cluster, spare):
     demo.run("true")
 
 
-def test_the_advised_commands_restore_a_lost_volume_and_topic(cluster):
+def test_the_advised_commands_restore_a_lost_volume_and_topic(cluster, spare):
     shop = Shop(cluster)
     shop.apply()
-    topic = "_stack.shop.kafka.orders"
-    cluster.cli(f"topic create {topic} --replicas 1")
     shop.produce(1, 10)
+    cluster.cli("topic create _stack.shop.kafka.single --replicas 1 --partitions 3")
+    shop.run("seq 1 30 | kcat -b kafka -P -t single -X sticky.partitioning.linger.ms=0")
     schedule(cluster)
     cluster.cli("stack backup shop")
 
-    def lose(name):
-        cluster[name].wipe()
-        cluster.cli(f"node rm --force --lose-records {name}", seconds=90)
+    lost = cluster[cluster.json("volume inspect shop-data")["node"]]
+    lost.wipe()
+    cluster.cli(f"node rm --force --lose-records {lost.name}", seconds=90)
 
-    def advice(command, flag):
-        output = next(iter(cluster.running())).try_cli(command)[1]
-        return re.search(rf"stack restore shop {flag} [^`]*", output)
+    def follow_advice(command, flag):
+        def advice():
+            output = cluster.running()[0].try_cli(command)[1]
+            return re.search(rf"stack restore shop {flag} [^`]*", output)
 
-    def follow(command, flag):
-        until(f"{command} advises {flag}", lambda: advice(command, flag), 90)
-        cluster.cli(advice(command, flag)[0] + " --yes")
+        cluster.cli(until(f"{command} advises {flag}", advice, 90)[0] + " --yes")
 
-    worker = cluster.json("volume inspect shop-data")["node"]
-    broker = cluster.json(f"topic inspect {topic}")
-    print(broker)
-    lose(worker)
+    follow_advice("cluster health", "--topic")
     for _ in "data", "files":
-        follow("service explain shop-app", "--volume")
+        follow_advice("service explain shop-app", "--volume")
     assert shop.rows() == [*range(1, 11)]
+    assert len(shop.run("kcat -b kafka -C -t single -e -q").split()) == 30
 
 
 def test_the_points_of_a_removed_stack_expire_with_their_data(new_cluster, spare):
