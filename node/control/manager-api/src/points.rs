@@ -4,6 +4,7 @@
 use crate::Handle;
 use base::error::{Code, Error};
 use base::sync::lock;
+use fleet::stack::recovery::VolumeShape;
 use rt::net::BoxFuture;
 use service::release::ReleaseService;
 use service::restore::{PointInfo, RestoreScope};
@@ -44,6 +45,8 @@ pub struct Preview {
     pub services: Vec<ReleaseService>,
     /// The secrets that it creates, each with the length of its value.
     pub new_secrets: Vec<(String, usize)>,
+    /// The volumes that it writes. Those that are missing are created before its release.
+    pub volumes: Vec<VolumeShape>,
     /// What happens to data and secrets, one phrase each.
     pub effects: Vec<String>,
 }

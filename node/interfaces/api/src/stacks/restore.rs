@@ -11,6 +11,8 @@ use api_types::header::WriteHeader;
 use api_types::params::STACK;
 use api_types::stacks::{NewSecret, PointsResponse, RestoreSubmitted, StackRestoreRequest};
 use base::error::{Code, Error};
+use base::feature_level;
+use base::records::EntryContext;
 use fleet::stack::recovery::RecoveryChange;
 use fleet::stack::{Stack, Submission, plan};
 use fleet::{Command, Fleet};
@@ -245,6 +247,19 @@ fn check_release(
     if let Some(record) = afterwards.fleet.stacks.get_mut(&stack) {
         record.recovery.restore = None;
     }
+
+    // A release may use a replicated volume that exists, also with too few machines for a new one.
+    let at = EntryContext {
+        index: cluster.index + 1,
+        time_ms: now_ms,
+        feature_level: feature_level::MAX,
+        ..EntryContext::default()
+    };
+    let created = afterwards
+        .fleet
+        .create_missing_volumes(&stack, &preview.volumes, at);
+    created.map_err(refusal_error)?;
+
     let plan = plan::restore(&afterwards.fleet, &stack, point.id, &preview.services);
     for service in plan.submission.written() {
         crate::services::check_on_manager(&service.spec, &call.api)?;

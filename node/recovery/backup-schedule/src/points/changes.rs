@@ -7,6 +7,7 @@ use api_types::Call;
 use api_types::operations::ListGroups;
 use client::remote::Remote;
 use fleet::Fleet;
+use fleet::stack::recovery::VolumeShape;
 use secrets::Plaintext;
 use serde_json::Value;
 use service::release::ReleaseService;
@@ -78,6 +79,13 @@ impl Changes {
     /// The name that a volume or topic has in the point.
     pub(super) fn original<'a>(&'a self, name: &'a str) -> &'a str {
         self.originals.get(name).map_or(name, String::as_str)
+    }
+
+    /// The kinds of the volumes that get the files of the point.
+    pub(super) fn shapes(&self, stored: &StoredPoint) -> Vec<VolumeShape> {
+        let mut shapes = stored.definition.volumes.clone();
+        shapes.retain(|shape| self.volumes.contains(&shape.name));
+        shapes
     }
 
     /// Refuses while a client outside the stack consumes a topic that would be replaced.

@@ -70,6 +70,7 @@ async fn preview(mut points: Points, id: u64, scope: RestoreScope) -> Result<Pre
     Ok(Preview {
         effects: changes.describe(&cluster, stack, &stored),
         new_secrets: new_secrets(&changes),
+        volumes: changes.shapes(&stored),
         services: changes.services,
     })
 }
@@ -92,6 +93,7 @@ async fn preview_copy(mut points: Points, id: u64, name: String) -> Result<Previ
     Ok(Preview {
         effects: created.collect(),
         new_secrets: new_secrets(&changes),
+        volumes: changes.shapes(&stored),
         services: stored.definition.services,
     })
 }

@@ -100,8 +100,7 @@ impl Restorer<'_> {
             })?;
         }
 
-        let mut volumes = self.stored.definition.volumes.clone();
-        volumes.retain(|volume| self.changes.volumes.contains(&volume.name));
+        let volumes = self.changes.shapes(&self.stored);
         work.record(RecoveryStep::Saved { has_point, volumes })
             .await
     }

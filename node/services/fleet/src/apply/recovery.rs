@@ -317,7 +317,8 @@ impl Fleet {
         self.abandon_release(stack, &reason, at);
     }
 
-    fn create_missing_volumes(
+    /// Creates the records of the volumes that a restore writes, unless they exist.
+    pub fn create_missing_volumes(
         &mut self,
         stack: &str,
         shapes: &[VolumeShape],
