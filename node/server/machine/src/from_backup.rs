@@ -183,7 +183,7 @@ impl<'a> Setup<'a> {
         record.save()
     }
 
-    /// Restores images, volumes and releases, takes over, and prints the result. Returns the failures.
+    /// Restores files and releases, takes over, and prints the result. Returns the failures.
     ///
     /// They do not end the command, because that would stop the nodes. Some can only be fixed with
     /// a running cluster, such as a volume whose service needs a machine that has yet to join.

@@ -5,8 +5,8 @@
 //!    repeated once a task may have started.
 //! 2. With the new worker: [`TotalLoss::restore_files`]. Tasks wait for their lost volumes, and it
 //!    overwrites no files, so it can be repeated at any time.
-//! 3. With the schedule: [`TotalLoss::restore_releases`], for the stacks that have changed since the
-//!    backup. They stay stopped until then. The managers do this, as for `stack restore`.
+//! 3. With the schedule: [`TotalLoss::take_over_schedule`] has the managers restore the releases
+//!    that are newer than the backup, as for `stack restore`. Their stacks stay stopped until then.
 //!
 //! The data does not come back with `stack restore`, which knows one point of one stack. Here a
 //! dump or a shared volume may come from a backup, and other stacks may use the same data.

@@ -229,7 +229,7 @@ impl<'a> Planner<'a> {
         removal.is_some_and(|index| newest.is_none_or(|point| point.manifest.index <= *index))
     }
 
-    /// Takes the lost volumes of a stack from its newest point, or from a newer backup that has them.
+    /// Takes a stack's lost volumes from its newest point, or from a newer backup that has them.
     fn add_stack(&mut self, stack: &str, point: &'a Candidate) {
         let is_later = point.manifest.index > self.restored.index;
         let mut names = Vec::from_iter(point.manifest.volumes.iter().map(|it| it.name.as_str()));
