@@ -9,6 +9,7 @@ import pytest
 
 from harness import Failure, registry, until
 from harness.machines import Cluster
+from test_images import save
 
 CONSUME = ("kcat -b kafka -L -t orders; exec kcat -b kafka -u -q -G billing"
            " -X auto.offset.reset=earliest -X auto.commit.interval.ms=200"
@@ -309,3 +310,16 @@ def test_restore_volumes_rewinds_the_consumers_of_a_stopped_stack(new_cluster, s
     cluster.cli("stack start shop")
     shop.produce(21, 21)
     assert shop.rows() == [*range(1, 22)]
+
+
+def test_an_image_that_was_uploaded_after_the_backup_comes_back(new_cluster):
+    cluster = new_cluster(size=1)
+    schedule(cluster)
+    save(registry.Layer().copy("/usr/bin/sleep"), registry.Layer().add("version", "1"))
+    image = cluster.json("image push app.tar s/app")["image"]
+    cluster.apply(json.dumps({"name": "s", "services": {"app": {"image": image}}}))
+    cluster.cli("stack backup s")
+
+    cluster["m1"].wipe()
+    assert "FAILED" not in cluster["m1"].boot(RESTORE)
+    cluster.cli("service exec s-app -- sleep 0", seconds=60)
