@@ -45,6 +45,9 @@ pub struct VolumeInfo {
     /// True if its files were on a disk that was replaced, or if its quorum is lost for good.
     #[serde(default)]
     pub lost: bool,
+    /// True if a restore has begun to overwrite it, and has not ended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
     /// Its size limit; zero for none.
     #[serde(default)]
     pub size_bytes: u64,
@@ -257,6 +260,10 @@ pub struct ImportRequest {
     /// length zero ends it. This needs an admin API key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_bytes: Option<u64>,
+    /// For the managers, while they restore a stack: the parts have only what differs from the
+    /// volume, in an internal format.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub patch: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

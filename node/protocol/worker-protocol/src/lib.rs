@@ -15,6 +15,7 @@
 pub mod assignment;
 pub mod balancer;
 pub mod config;
+pub mod delta;
 pub mod floating_ip;
 pub mod image_source;
 pub mod image_upload;

@@ -18,6 +18,9 @@ pub const IMAGE_CHUNK_BYTES: usize = 16 << 10;
 pub const CHUNKS_MAX: usize = SEGMENT_BYTES_MAX / IMAGE_CHUNK_BYTES;
 /// The longest path in a [`Key`].
 pub const PATH_BYTES_MAX: usize = 1 << 10;
+/// In an archive, the segments with the contents of a large file are numbered from here, after
+/// those of its header. Only a path that is cut off may have headers among them.
+pub const FIRST_WINDOW: u64 = 1 << 20;
 /// A [`Listing`] has at least this many segments, unless it is the last.
 pub const LISTING_LEN_MIN: usize = 128;
 /// The most segments in a [`Listing`].
@@ -49,7 +52,7 @@ pub enum Pass {
 pub struct Request {
     #[prost(enumeration = "Pass", tag = "1")]
     pub pass: i32,
-    #[prost(oneof = "Action", tags = "2, 3, 4")]
+    #[prost(oneof = "Action", tags = "2, 3, 4, 6")]
     pub action: Option<Action>,
     /// The live pass may be repeated, so that less has changed when the writers are frozen. Its
     /// rounds are counted from zero, and each begins when the previous one was read to its end.
@@ -69,6 +72,9 @@ pub enum Action {
     /// The reader needs nothing more of this volume. The response is empty.
     #[prost(message, tag = "4")]
     Release(()),
+    /// Returns the [`Contents`] of all wanted extents of an image, without any data.
+    #[prost(message, tag = "6")]
+    Fingerprints(Read),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

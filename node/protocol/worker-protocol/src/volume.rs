@@ -4,8 +4,10 @@
 //! records of a block image.
 
 use crate::assignment::Attachment;
+use base::types::TaskId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// The path of the requests on the worker.
 pub const PATH: &str = "/v1/volumes";
@@ -19,6 +21,8 @@ pub const IMAGE_BLOCK_BYTES: usize = 4 << 10;
 pub const IMAGE_RECORD_BYTES_MAX: usize = 2 << 20;
 /// The record without data, which ends an image.
 pub const IMAGE_END: &[u8] = &[0; 12];
+/// The bit in the length of a [`zeros_record`].
+pub const ZEROS_FLAG: u32 = 1 << 31;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
@@ -41,6 +45,17 @@ pub enum Action {
         write: Write,
         image_bytes: u64,
     },
+    /// The same for the [`crate::delta`] of an archive against the local copy `base`, which no task
+    /// has.
+    WriteDelta {
+        write: Write,
+        base: TaskId,
+    },
+    /// The same for records that change a replicated copy in place. They may come in any order.
+    WritePatch(Write),
+    /// Reads the fingerprints of that copy, with all records so far. The parts are the messages of
+    /// [`crate::segments`].
+    ComparePatch,
     /// Deletes the copy for good, when no task has it.
     Delete,
     Snapshot(Snapshot),
@@ -131,6 +146,13 @@ impl Progress {
 pub fn image_record(offset: u64, data: &[u8]) -> Vec<u8> {
     let len = u32::try_from(data.len()).expect("a record has at most 2 MiB");
     [&offset.to_le_bytes()[..], &len.to_le_bytes(), data].concat()
+}
+
+/// A record of an import in place that frees blocks. It has no data.
+pub fn zeros_record(blocks: Range<u64>) -> Vec<u8> {
+    let len = u32::try_from(blocks.end - blocks.start).expect("a record has at most 2 MiB");
+    let flagged = len | ZEROS_FLAG;
+    [&blocks.start.to_le_bytes()[..], &flagged.to_le_bytes()].concat()
 }
 
 pub fn encode(head: &impl Serialize, part: &[u8]) -> Vec<u8> {

@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use client::remote::{Error, Remote};
 use prost::Message;
-use repository::Source;
+use repository::{ComparedImage, Source};
 use std::time::Duration;
 use worker_protocol::segments::{Action, Contents, Listing, Pass, Read, Request};
 
@@ -86,12 +86,16 @@ impl Export {
             .with_some(&DUMP, dump)
             .with_some(&WITH_EXPORT, with.map(|other| other.at.id));
         let (started, _) = remote.call(call).await?;
-        Ok(Export {
-            at: Cursor::new(remote, name, started.id),
+        Ok(Export::new(remote, name, started.id))
+    }
+
+    fn new(remote: &Remote, name: &str, id: u64) -> Self {
+        Export {
+            at: Cursor::new(remote, name, id),
             has_ended: false,
             round: 0,
             pause_ms: 0,
-        })
+        }
     }
 
     /// Parts are empty while the worker takes the snapshot; it delays those responses.
@@ -181,6 +185,18 @@ impl Source for Export {
     }
 }
 
+impl ComparedImage for Export {
+    async fn list(&self, position: u64) -> Result<Listing, String> {
+        self.await_response(Pass::Final, Action::List(position), STALL_TIMEOUT)
+            .await
+    }
+
+    async fn fingerprints(&self, read: Read) -> Result<Contents, String> {
+        self.await_response(Pass::Final, Action::Fingerprints(read), STALL_TIMEOUT)
+            .await
+    }
+}
+
 pub struct Import {
     at: Cursor,
     /// Bytes that are not sent yet.
@@ -214,7 +230,7 @@ impl Import {
         }
         if written.is_err() {
             // If this fails, the leader does it.
-            drop(self.at.remote.send(self.at.call::<CancelTransfer>()).await);
+            drop(self.cancel().await);
         }
         written?;
         let volume = wait_for_transfer(&self.at.remote, &self.at.name).await?;
@@ -222,6 +238,25 @@ impl Import {
             return Err(local("another command changed the volume concurrently"));
         }
         Ok(volume)
+    }
+
+    pub(crate) async fn cancel(&self) -> Result<(), Error> {
+        self.at
+            .remote
+            .send(self.at.call::<CancelTransfer>())
+            .await?;
+        Ok(())
+    }
+
+    /// Sends what was written.
+    pub(crate) async fn flush(&mut self) -> Result<(), Error> {
+        self.send(false).await
+    }
+
+    /// The replicated volume that is being patched, with all that was written.
+    pub(crate) async fn compared(&mut self) -> Result<Export, Error> {
+        self.flush().await?;
+        Ok(Export::new(&self.at.remote, &self.at.name, self.at.id))
     }
 
     async fn send(&mut self, is_last: bool) -> Result<(), Error> {
@@ -242,7 +277,12 @@ pub async fn wait_for_transfer(remote: &Remote, name: &str) -> Result<VolumeInfo
     loop {
         let volume = remote.call(of::<ShowVolume>(name)).await?.0.volume;
         if let Some(why) = &volume.failure {
-            let message = format!("volume {name} is unchanged: {why}");
+            let state = if volume.incomplete {
+                "only partly restored"
+            } else {
+                "unchanged"
+            };
+            let message = format!("volume {name} is {state}: {why}");
             return Err(error::Error::new(Code::Conflict, message).into());
         }
         if volume.transfer.is_none() {

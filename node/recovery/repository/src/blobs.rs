@@ -108,7 +108,7 @@ impl Repository {
 
 /// Reads trees, also while a pruner moves them to other packs.
 pub(crate) struct Trees {
-    repository: Repository,
+    pub(crate) repository: Repository,
     locations: Locations,
     /// Packs that must not be relied on.
     pub(crate) avoided: BTreeSet<Id>,

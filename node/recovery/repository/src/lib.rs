@@ -8,13 +8,15 @@
 //! may crash. Only a pruner deletes. [`removal`] explains why that is safe.
 //!
 //! Reading order: `crypto`, `pack`, `index`, `tree` and `snapshot`, the format; `blobs`, how blobs
-//! are found and read; `reader`; `parent` and `writer`; `check`; `removal` and `prune`.
+//! are found and read; `reader`; `parent` and `writer`; `difference` and `unchanged`, for
+//! restores; `check`; `removal` and `prune`.
 //!
 //! This crate does not decide which snapshots to keep, and talks to no cluster.
 
 mod blobs;
 mod check;
 mod crypto;
+mod difference;
 mod id;
 mod index;
 mod pack;
@@ -26,12 +28,15 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod unchanged;
 mod writer;
 
+pub use difference::{ComparedImage, Difference};
 pub use id::Id;
 pub use prune::prune;
 pub use reader::{Reader, SegmentData};
 pub use snapshot::ListedSnapshot;
+pub use unchanged::Unchanged;
 pub use writer::{Options, Source, Writer, Written};
 
 use bytes::Bytes;

@@ -425,7 +425,7 @@ impl Writer {
 }
 
 /// A compromised worker must not be able to exhaust the memory of a manager.
-fn check_listing(listing: &Listing, after: Option<&Key>) -> Result<(), Error> {
+pub(crate) fn check_listing(listing: &Listing, after: Option<&Key>) -> Result<(), Error> {
     let len = listing.segments.len();
     if len > LISTING_LEN_MAX || len < LISTING_LEN_MIN && !listing.is_last {
         return Err(protocol_error("a listing of a wrong length"));
@@ -444,6 +444,6 @@ fn check_listing(listing: &Listing, after: Option<&Key>) -> Result<(), Error> {
     Ok(())
 }
 
-fn protocol_error(what: &str) -> Error {
+pub(crate) fn protocol_error(what: &str) -> Error {
     Error::Source(format!("the volume's worker has sent {what}"))
 }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use worker::mounts::RawDevice;
 pub use worker::mounts::{Device, DeviceConfig, DeviceState, Host, Mounter, Outcome, SnapshotId};
+use worker_protocol::assignment::Attachment;
 use worker_protocol::segments;
 
 /// An election, or a replica that is catching up, fails a snapshot only briefly.
@@ -99,5 +100,11 @@ impl Mounter for StorageClient {
     fn attach_blank(&self, group: GroupId, size_bytes: u64) -> Outcome<Option<Box<dyn RawDevice>>> {
         let (env, host) = (self.env.clone(), Arc::clone(&self.host));
         Box::pin(async move { raw::attach_blank(&env, &*host, group, size_bytes).await })
+    }
+
+    fn attach_raw(&self, attachment: Attachment) -> Outcome<Box<dyn RawDevice>> {
+        let env = self.env.clone();
+        let host = Arc::clone(&self.host);
+        Box::pin(async move { raw::attach(&env, &*host, attachment).await })
     }
 }

@@ -16,6 +16,7 @@ mod fitness;
 mod floating_ips;
 mod history;
 mod invariants;
+mod patches;
 mod plan;
 mod preparations;
 mod recovered_volumes;
@@ -175,6 +176,7 @@ impl Fleet {
                 replace,
                 image_bytes,
             } => self.import_volume(name, worker.as_deref(), *replace, *image_bytes, at),
+            Command::VolumePatch { name, image_bytes } => self.patch_volume(name, *image_bytes, at),
             Command::QuotaSet { stack, quotas } => self.set_quotas(stack, quotas, at),
             Command::VolumeSeed { seed } => self.seed_volume(seed, at),
             Command::VolumeConvert {

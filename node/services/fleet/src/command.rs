@@ -257,6 +257,12 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         image_bytes: Option<u64>,
     },
+    /// Begins an import of only what differs, while the volume's stack is being restored.
+    VolumePatch {
+        name: String,
+        /// See [`scheduler::model::Transfer::image_bytes`].
+        image_bytes: Option<u64>,
+    },
     /// Begins an import into a volume that has never had files.
     VolumeSeed { seed: Box<VolumeSeed> },
     /// The new copies of a transfer are durable. They replace the old ones if no task has those;
@@ -429,6 +435,7 @@ impl Command {
                 | Command::VolumeMove { .. }
                 | Command::VolumeConvert { .. }
                 | Command::VolumeImport { .. }
+                | Command::VolumePatch { .. }
                 | Command::VolumeSeed { .. }
                 | Command::SecretPut { .. }
                 | Command::SecretRemove { .. }
@@ -444,6 +451,7 @@ impl Command {
                 | Command::VolumeMove { .. }
                 | Command::VolumeConvert { .. }
                 | Command::VolumeImport { .. }
+                | Command::VolumePatch { .. }
                 | Command::VolumeSeed { .. }
         );
         self.changes_data() && !is_local

@@ -77,6 +77,8 @@ pub enum Reason {
     },
     #[error("volume {0} is being moved or imported")]
     VolumeTransfer(String),
+    #[error("volume {0} is only partly restored: run `stack restore` again")]
+    VolumeIncomplete(String),
     #[error("cannot mount replicated volumes: {0}")]
     NoStorage(String),
     #[error("volume {0} has no quorum of replicas: see `volume ls`")]
@@ -411,6 +413,9 @@ fn volume_is_reachable(
     let transfer = view.volumes.get(volume).and_then(|volume| volume.transfer);
     if transfer.is_some_and(|transfer| transfer.is_exclusive) {
         return Err(Reason::VolumeTransfer(volume.clone()));
+    }
+    if view.volumes.get(volume).is_some_and(|it| it.is_incomplete) {
+        return Err(Reason::VolumeIncomplete(volume.clone()));
     }
     if view.is_replicated(mount) {
         if let Some(error) = view.storage_error(worker) {

@@ -300,6 +300,10 @@ pub struct Volume {
     /// confirms that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_lost: bool,
+    /// Whether an import in place has begun, and no import has succeeded since. Its blocks are no
+    /// file system then, so nothing may mount or copy them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_incomplete: bool,
     /// Once it has files, only a conversion changes this, and no specification.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_replicated: bool,
@@ -336,11 +340,21 @@ pub struct Transfer {
     /// Set if the client sends a block image of this size instead of an archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_bytes: Option<u64>,
+    /// Whether the client sends only what differs from the old copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_patch: bool,
     /// Whether the volume is replicated afterwards.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_replicated: bool,
     /// Whether the tasks of the volume were told to stop, and no other one may get it.
     pub is_exclusive: bool,
+}
+
+impl Transfer {
+    /// Whether it changes the replicas of the old copy, and the new copy takes them over.
+    pub fn is_in_place(&self) -> bool {
+        self.is_patch && self.is_replicated
+    }
 }
 
 impl Volume {
@@ -351,6 +365,19 @@ impl Volume {
         };
         Err(format!(
             "volume {0} stands for {path} on its worker, whose files you must copy yourself; to use another worker, then remove the service, run `volume rm {0}`, and create the service with a constraint",
+            self.name
+        ))
+    }
+
+    /// Refuses to use the files of a volume that [is incomplete](Volume::is_incomplete).
+    pub fn check_is_complete(&self) -> Result<(), String> {
+        if !self.is_incomplete {
+            return Ok(());
+        }
+        let stack = self.stack.as_deref().unwrap_or("STACK");
+        Err(format!(
+            "volume {} is only partly restored: let its restore end, or run `stack restore {stack}` \
+             again",
             self.name
         ))
     }

@@ -8,7 +8,7 @@
 //! data, so they are equal on all replicas and after any restart, resync or restore.
 
 use crate::extents::{Page, blocks_of, extents_of};
-use crate::image::{BlockSum, Image, UNKNOWN, bytes_of};
+use crate::image::{BlockSum, Image, UNKNOWN, ZERO, bytes_of};
 use crate::spill::Spill;
 use crate::volume::Volume;
 use crate::{Error, Machine};
@@ -133,9 +133,8 @@ impl Snapshot {
             let mut wanted = Vec::new();
             let mut fingerprints = Vec::new();
             for first in all.clone().step_by(CHUNK_BLOCKS) {
-                let sums: [u64; CHUNK_BLOCKS] =
-                    std::array::from_fn(|at| page.sum(first + at as u64));
-                let fingerprint = xxh3_64(sums.map(u64::to_le_bytes).as_flattened());
+                let sums = chunk_sums(&page, first);
+                let fingerprint = fingerprint_of(sums);
                 // A lost checksum says nothing about the data, and makes the read fail.
                 if sums.contains(&UNKNOWN) || !known.contains(&fingerprint) {
                     wanted.extend(page.used_in(&(first..first + CHUNK_BLOCKS as u64)));
@@ -153,6 +152,25 @@ impl Snapshot {
                     let data = data.slice_ref(if is_wanted { part } else { &[] });
                     Chunk { fingerprint, data }
                 });
+            Ok(chunks.collect())
+        })
+    }
+
+    /// The fingerprints of the chunks of the extent at `position`. None for a chunk of zeros.
+    pub fn fingerprints(
+        &self,
+        machine: &mut Machine,
+        position: u64,
+    ) -> Result<Vec<Option<u64>>, SnapshotError> {
+        self.read_with(machine, |state, volume| {
+            let position = state.check_position(position, state.extents.len())?;
+            let number = state.extents[position].number;
+            let page = state.page(volume, number)?;
+
+            let chunks = blocks_of(number).step_by(CHUNK_BLOCKS).map(|first| {
+                let sums = chunk_sums(&page, first);
+                (sums != [ZERO; CHUNK_BLOCKS]).then(|| fingerprint_of(sums))
+            });
             Ok(chunks.collect())
         })
     }
@@ -282,6 +300,14 @@ impl Snapshots {
             end(&mut lock(&snapshot), reason.to_owned());
         }
     }
+}
+
+fn chunk_sums(page: &Page, first: u64) -> [u64; CHUNK_BLOCKS] {
+    std::array::from_fn(|at| page.sum(first + at as u64))
+}
+
+fn fingerprint_of(sums: [u64; CHUNK_BLOCKS]) -> u64 {
+    xxh3_64(sums.map(u64::to_le_bytes).as_flattened())
 }
 
 fn end(state: &mut Result<State, String>, reason: String) {

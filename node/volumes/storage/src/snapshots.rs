@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use worker_protocol::segments::{
     Action, Chunk, Chunks, Contents, IMAGE_CHUNK_BYTES, Key, LISTING_LEN_MAX, Listing, Pass, Read,
-    Request, Segment, UNSTABLE, WANTED_LEN_MAX,
+    Request, Segment, UNSTABLE, WANTED_LEN_MAX, Wanted, ZERO_CHUNK,
 };
 
 /// The longest pause of writes at the beginning of a snapshot of several volumes.
@@ -107,6 +107,10 @@ pub(crate) async fn serve(context: &Context, id: u64, request: Bytes) -> Result<
     let response = match (action, pass) {
         (Action::Read(read), Pass::Final) => source.read(context, read).await?.encode_to_vec(),
         (Action::Read(_), Pass::Live) => return Err(invalid("an image has no live segments")),
+        (Action::Fingerprints(read), _) => {
+            let contents = source.fingerprints(context, read).await?;
+            contents.encode_to_vec()
+        }
         (Action::List(position), _) => {
             let listing = context
                 .copy_thread
@@ -190,12 +194,7 @@ fn list(snapshot: &Snapshot, pass: Pass, position: u64) -> Result<Listing, Snaps
 impl Source {
     /// Each extent is a job of its own, so writes never wait for more than one.
     async fn read(&self, context: &Context, Read { wanted }: Read) -> Result<Contents, Error> {
-        let is_ascending = wanted.is_sorted_by(|left, right| left.position < right.position);
-        if !is_ascending || !(1..=WANTED_LEN_MAX).contains(&wanted.len()) {
-            return Err(invalid(format!(
-                "it must name 1 to {WANTED_LEN_MAX} segments in ascending order"
-            )));
-        }
+        check_wanted(&wanted)?;
 
         let mut contents = Contents::default();
         for wanted in wanted {
@@ -211,6 +210,26 @@ impl Source {
             if contents.is_full() {
                 break;
             }
+        }
+        Ok(contents)
+    }
+
+    async fn fingerprints(&self, context: &Context, read: Read) -> Result<Contents, Error> {
+        check_wanted(&read.wanted)?;
+
+        let mut contents = Contents::default();
+        for Wanted { position, .. } in read.wanted {
+            let read = move |snapshot: &Snapshot, machine: &mut Machine| {
+                snapshot.fingerprints(machine, position)
+            };
+            let fingerprints = self.with_repairs(context, read).await?;
+            let chunks = fingerprints.into_iter().map(|fingerprint| Chunk {
+                fingerprint: fingerprint.unwrap_or(ZERO_CHUNK),
+                data: Bytes::new(),
+            });
+            contents.segments.push(Chunks {
+                chunks: chunks.collect(),
+            });
         }
         Ok(contents)
     }
@@ -237,6 +256,16 @@ impl Source {
             }
         }
     }
+}
+
+fn check_wanted(wanted: &[Wanted]) -> Result<(), Error> {
+    let is_ascending = wanted.is_sorted_by(|left, right| left.position < right.position);
+    if !is_ascending || !(1..=WANTED_LEN_MAX).contains(&wanted.len()) {
+        return Err(invalid(format!(
+            "it must name 1 to {WANTED_LEN_MAX} segments in ascending order"
+        )));
+    }
+    Ok(())
 }
 
 /// The advice is part of the message, because only that reaches the user.

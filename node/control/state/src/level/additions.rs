@@ -85,6 +85,11 @@ pub const ADDITIONS: &[Addition] = &[
         }),
     },
     Addition {
+        name: "fleet Command::VolumePatch",
+        level: V0_3,
+        usage: Usage::Cluster(|command| matches!(command, Fleet(FleetCommand::VolumePatch { .. }))),
+    },
+    Addition {
         name: "fleet Command::VolumeImport::image_bytes",
         level: V0_3,
         usage: Usage::Cluster(|command| {

@@ -251,6 +251,7 @@ pub(crate) fn volume_info(fleet: &Fleet, users: &VolumeUsers, volume: &Volume) -
         lost: set.map_or(volume.is_lost, |set| {
             fleet.view.redundancy(set) == Redundancy::Lost
         }),
+        incomplete: volume.is_incomplete,
         size_bytes: volume.size_bytes,
         failure: volume.failure.clone(),
         worker_path: volume.worker_path.clone(),

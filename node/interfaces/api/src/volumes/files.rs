@@ -126,7 +126,12 @@ pub(super) async fn read_segments(
         return read_unused(volume, request);
     };
 
-    let head = for_volume(fleet, volume, Action::Segments { session })?;
+    let head = match volume.transfer {
+        Some(import) if import.is_in_place() && import.copy.0 == session => {
+            for_transfer(fleet, &volume.name, import, Action::ComparePatch)?
+        }
+        _ => for_volume(fleet, volume, Action::Segments { session })?,
+    };
     let asked = ask(api, fleet, worker, &head, &request.encode_to_vec()).await;
     let release = fleet
         .worker_details
@@ -177,7 +182,11 @@ pub(super) async fn write(
         ..write
     };
     let action = match transfer.image_bytes {
+        Some(_) if transfer.is_in_place() => Action::WritePatch(write),
         Some(image_bytes) => Action::WriteImage { write, image_bytes },
+        None if let Some(base) = old_copy(fleet, name).filter(|_| transfer.is_patch) => {
+            Action::WriteDelta { write, base }
+        }
         None => Action::Write(write),
     };
     let is_image = transfer.image_bytes.is_some();
@@ -193,7 +202,7 @@ pub(super) async fn write(
     };
 
     // The files of an image may still be copied after its last part.
-    let must_be_complete = write.is_last && !is_image;
+    let must_be_complete = write.is_last && (!is_image || transfer.is_in_place());
     let end = write.offset.saturating_add(part.len() as u64);
     if !progress.is_complete && (must_be_complete || progress.offset < end) {
         let message = format!(
@@ -207,6 +216,9 @@ pub(super) async fn write(
 
 /// A request about the current copy of a volume.
 pub(super) fn for_volume(fleet: &Fleet, volume: &Volume, action: Action) -> Result<Request, Error> {
+    let complete = volume.check_is_complete();
+    complete.map_err(|why| Error::new(Code::Conflict, why))?;
+
     let replicated = volume.copy.filter(|_| volume.is_replicated);
     Ok(Request {
         dir: volume_dir(&volume.name, volume.copy),
@@ -224,14 +236,22 @@ pub(super) fn for_transfer(
     transfer: Transfer,
     action: Action,
 ) -> Result<Request, Error> {
+    let old = old_copy(fleet, name);
+    let copy = old
+        .filter(|_| transfer.is_in_place())
+        .unwrap_or(transfer.copy);
     let replicated = transfer
         .is_replicated
-        .then(|| attachment(fleet, name, transfer.copy));
+        .then(|| attachment(fleet, name, copy));
     Ok(Request {
         dir: volume_dir(name, Some(transfer.copy)),
         action,
         replicated: replicated.transpose()?,
     })
+}
+
+fn old_copy(fleet: &Fleet, name: &str) -> Option<TaskId> {
+    fleet.view.volumes.get(name)?.copy
 }
 
 /// Without it, the worker would use an empty local directory.

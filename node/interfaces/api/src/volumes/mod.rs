@@ -196,10 +196,11 @@ pub(crate) async fn start_import(
     call: ApiRequest,
     body: ImportRequest,
 ) -> Result<ArchiveStarted, Error> {
-    if body.image_bytes.is_some() {
+    if body.image_bytes.is_some() || body.patch {
         check_may_send_image(&call)?;
     }
     let command = match body.seed {
+        _ if body.patch => patch_command(&call, &body)?,
         Some(_) if body.node.is_some() || body.replace || body.image_bytes.is_some() => {
             let message = "`seed` cannot be combined with `node`, `replace` or `image_bytes`";
             return Err(Error::new(Code::InvalidArgument, message));
@@ -240,7 +241,7 @@ pub(crate) async fn write_import(call: ApiRequest) -> Result<ArchiveWritten, Err
     if !write.is_last || volume.copy != Some(TaskId(call.required(&ARCHIVE))) {
         let import = transfer_of(&call, volume).filter(|transfer| transfer.is_import);
         let import = import.ok_or_else(|| no_transfer(volume))?;
-        if import.image_bytes.is_some() {
+        if import.image_bytes.is_some() || import.is_patch {
             check_may_send_image(&call)?;
         }
         files::write(
@@ -251,6 +252,12 @@ pub(crate) async fn write_import(call: ApiRequest) -> Result<ArchiveWritten, Err
             &call.body,
         )
         .await?;
+
+        // Unlike a new copy, a worker that restarts cannot tell that this one is complete.
+        if write.is_last && import.is_in_place() {
+            let copied = Command::VolumeCopied { copy: import.copy };
+            call.api.handle.command(&copied, None).await?;
+        }
     }
     Ok(ArchiveWritten {
         offset: write.offset.saturating_add(call.body.len() as u64),
@@ -267,11 +274,24 @@ pub(crate) async fn cancel(call: ApiRequest) -> Result<WriteHeader, Error> {
     call.commit(Command::VolumeCancel { copy, reason }).await
 }
 
-/// The kernel mounts the image, and is not safe against a crafted one.
+fn patch_command(call: &ApiRequest, body: &ImportRequest) -> Result<Command, Error> {
+    if !body.replace || body.node.is_some() || body.seed.is_some() {
+        return Err(invalid(
+            "`patch` needs `replace`, and cannot be combined with `node` or `seed`",
+        ));
+    }
+    Ok(Command::VolumePatch {
+        name: call.required(&VOLUME),
+        image_bytes: body.image_bytes,
+    })
+}
+
+/// The kernel mounts the image, and is not safe against a crafted one. A patch is only for the
+/// managers themselves.
 fn check_may_send_image(call: &ApiRequest) -> Result<(), Error> {
     let all = caller_grants(call)?.check_includes(&Grants::all());
     all.map_err(|missing| {
-        forbidden(&missing).hint("only an admin API key may import a block image")
+        forbidden(&missing).hint("only an admin API key may import a block image or a patch")
     })
 }
 

@@ -106,8 +106,7 @@ pub async fn run(
                 ImportRequest {
                     node,
                     replace,
-                    seed: None,
-                    image_bytes: None,
+                    ..ImportRequest::default()
                 },
                 empty,
                 remote,
@@ -282,6 +281,7 @@ fn listing(volumes: &[VolumeInfo]) -> String {
             Some(transfer) if transfer.import => Some(format!("importing on {}", transfer.node)),
             Some(transfer) if transfer.conversion => Some("converting".to_owned()),
             Some(transfer) => Some(format!("moving to {}", transfer.node)),
+            None if volume.incomplete => Some("partly restored".to_owned()),
             None if volume.lost && volume.replication.is_none() => Some("files lost".to_owned()),
             None if volume
                 .replication

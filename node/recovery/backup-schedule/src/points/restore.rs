@@ -12,6 +12,7 @@ use backup::fetched::Until;
 use fleet::stack::recovery::{RecoveryStep, Restore};
 use fleet::stack::{Submission, plan};
 use fleet::{Command, Fleet};
+use operator::backups::patch::{Patched, Snapshot};
 use operator::backups::restore_topic::RestoreTopic;
 use operator::backups::{images, point_keys, points, restore_volumes};
 use operator::volumes::Import;
@@ -98,11 +99,61 @@ impl Restorer<'_> {
                      without one): {why}"
                 )
             })?;
+            Box::pin(self.read_back(work.attempt.id)).await?;
         }
 
         let volumes = self.changes.shapes(&self.stored);
         work.record(RecoveryStep::Saved { has_point, volumes })
             .await
+    }
+
+    /// A new point reuses the data of earlier ones, which the storage may have lost. So what the
+    /// restore overwrites is read first, and so is what it writes in place.
+    async fn read_back(&self, undo_point: u64) -> Result<(), String> {
+        let changes = &self.changes;
+        for name in changes.volumes.iter().chain(&changes.emptied_volumes) {
+            let Some(present) = self.present_snapshot(undo_point, name).await? else {
+                continue;
+            };
+            let target = self.target_snapshot(name)?;
+            let reading = present.read_back(target.as_ref()).await;
+            reading.map_err(|error| {
+                format!(
+                    "volume {name} cannot be read back from the restore point of the present \
+                     (--no-restore-point goes on without one): {}",
+                    message(error)
+                )
+            })?;
+
+            if let Some(target) = target.filter(|target| target.image_bytes.is_some()) {
+                let reading = target.read_back(Some(&present)).await;
+                reading.map_err(|error| format!("volume {name}: {}", message(error)))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn target_snapshot(&self, volume: &str) -> Result<Option<Snapshot>, String> {
+        let original = self.changes.original(volume);
+        Snapshot::find(
+            &self.work.points.repository,
+            &self.stored.manifest,
+            original,
+        )
+        .map_err(message)
+    }
+
+    /// The volume in the point that undoes this restore. Unlike the target, that is never in the
+    /// storage of a former cluster.
+    async fn present_snapshot(&self, point: u64, volume: &str) -> Result<Option<Snapshot>, String> {
+        let points = &self.work.points;
+        let repository = points.whole.of_stack(&points.stack);
+        let cluster = self.work.handle.status().cluster_id;
+
+        let found = backup::points::find(&repository.storage, cluster, point).await;
+        let manifest = found.map_err(|error| error.to_string())?;
+        let manifest = manifest.ok_or("the restore point of the present is gone")?;
+        Snapshot::find(&repository, &manifest, volume).map_err(message)
     }
 
     async fn write(&self) -> Result<(), String> {
@@ -188,6 +239,10 @@ impl Restorer<'_> {
                 .map_err(|error| error.message)?;
         }
 
+        if Box::pin(self.patch_volume(&cluster.fleet, name)).await? {
+            return Ok(());
+        }
+
         let request = ImportRequest {
             replace: true,
             node: self.worker_for(&cluster.fleet, name),
@@ -214,6 +269,44 @@ impl Restorer<'_> {
             }
         };
         imported.map(drop).map_err(message)
+    }
+
+    /// Writes only what differs. Returns false if the volume must be imported whole instead.
+    async fn patch_volume(&self, fleet: &Fleet, name: &str) -> Result<bool, String> {
+        let target = self.target_snapshot(name)?;
+        let Some(target) = target.filter(|it| fleet.can_patch(name, it.image_bytes)) else {
+            return Ok(false);
+        };
+        let stack = fleet.stacks.get(&self.work.points.stack);
+        let undo_point = stack.and_then(|stack| stack.restore()?.info.undo_point);
+
+        if target.image_bytes.is_none() {
+            let Some(undo_point) = undo_point else {
+                return Ok(false);
+            };
+            let patched = self.patch_files(name, &target, undo_point).await;
+            let warn = |error: &String| tracing::warn!(volume = name, error, "restoring it whole");
+            return Ok(patched.inspect_err(warn).is_ok());
+        }
+
+        // This destroys the present data, so it needs a point, or nothing that is left to destroy.
+        if undo_point.is_none() && !fleet.view.volumes[name].is_incomplete {
+            return Ok(false);
+        }
+        let patched = target.patch_image(&self.work.remote, name).await;
+        if patched.map_err(message)? == Patched::StillDifferent {
+            tracing::warn!(volume = name, "its blocks still differ: restoring it whole");
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    async fn patch_files(&self, name: &str, target: &Snapshot, undo: u64) -> Result<(), String> {
+        let present = self.present_snapshot(undo, name).await?;
+        let present = present.ok_or("the restore point of the present lacks it")?;
+
+        let patching = target.patch_files(&self.work.remote, name, &present);
+        patching.await.map_err(message)
     }
 
     /// The worker for a volume that was removed, if no service decides that. Volumes that were

@@ -11,6 +11,7 @@ mod cut;
 pub mod fetch;
 pub mod images;
 mod keys;
+pub mod patch;
 pub mod point_keys;
 pub mod points;
 pub mod prune;

@@ -15,7 +15,7 @@ use backup::tar_objects::TarObjects;
 use backup::volumes::StoredVolume;
 use client::remote::{Error, Remote};
 use futures::future::try_join;
-use repository::Reader;
+use repository::{Reader, SegmentData};
 use service::Spec;
 use std::collections::BTreeMap;
 use worker_protocol::segments::SEGMENT_BYTES_MAX;
@@ -68,15 +68,17 @@ impl<'a> VolumeReader<'a> {
 
         let parts = segments.into_iter().map(|segment| match image_bytes {
             None => segment.data,
-            Some(image_bytes) => {
-                // The last extent may reach beyond the device.
-                let offset = segment.number * SEGMENT_BYTES_MAX as u64;
-                let len = (image_bytes - offset).min(segment.data.len() as u64);
-                image_record(offset, &segment.data[..len as usize])
-            }
+            Some(image_bytes) => record_of(&segment, image_bytes),
         });
         Ok(parts.collect())
     }
+}
+
+/// The last extent may reach beyond the device, with zeros.
+pub(super) fn record_of(segment: &SegmentData, image_bytes: u64) -> Vec<u8> {
+    let offset = segment.number * SEGMENT_BYTES_MAX as u64 + segment.offset;
+    let len = (image_bytes - offset).min(segment.data.len() as u64);
+    image_record(offset, &segment.data[..len as usize])
 }
 
 /// An error for each corrupt volume or image layer.

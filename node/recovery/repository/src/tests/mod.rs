@@ -1,5 +1,6 @@
 //! Each test compares what a snapshot restores with the volume from which it was taken.
 
+mod difference;
 mod faults;
 mod restic;
 mod storage;

@@ -1,6 +1,6 @@
 //! A volume in memory.
 
-use crate::Source;
+use crate::{ComparedImage, Source};
 use bytes::Bytes;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -29,6 +29,19 @@ fn random_chunk(seed: u64, bytes: usize) -> Chunk {
     }
 }
 
+fn image_chunk(data: &[u8]) -> Chunk {
+    if data == ZEROS {
+        return Chunk {
+            fingerprint: ZERO_CHUNK,
+            data: ZEROS.into(),
+        };
+    }
+    Chunk {
+        fingerprint: xxh3_64(data),
+        data: Bytes::copy_from_slice(data),
+    }
+}
+
 impl Volume {
     pub(super) fn image() -> Self {
         Volume {
@@ -50,11 +63,7 @@ impl Volume {
     pub(super) fn write(&mut self, segment: u64, chunk: usize, seed: u64) {
         let chunks = self.segments.entry(segment).or_default();
         if self.is_image {
-            let zero = Chunk {
-                fingerprint: ZERO_CHUNK,
-                data: ZEROS.into(),
-            };
-            chunks.resize(CHUNKS_MAX, zero);
+            chunks.resize(CHUNKS_MAX, image_chunk(ZEROS));
             chunks[chunk] = random_chunk(seed, IMAGE_CHUNK_BYTES);
         } else if chunk < chunks.len() {
             chunks[chunk] = random_chunk(seed, 600);
@@ -67,6 +76,21 @@ impl Volume {
     pub(super) fn write_unnoticed(&mut self, segment: u64) {
         let chunk = &mut self.segments.get_mut(&segment).unwrap()[0];
         chunk.data = vec![7; chunk.data.len()].into();
+    }
+
+    /// Replaces whole chunks of an image. An extent of zeros is not listed.
+    pub(super) fn overwrite(&mut self, offset: u64, data: &[u8]) {
+        let first = offset / IMAGE_CHUNK_BYTES as u64;
+        for (number, data) in (first..).zip(data.chunks(IMAGE_CHUNK_BYTES)) {
+            let extent = number / CHUNKS_MAX as u64;
+            let chunks = self.segments.entry(extent).or_default();
+            chunks.resize(CHUNKS_MAX, image_chunk(ZEROS));
+            chunks[number as usize % CHUNKS_MAX] = image_chunk(data);
+
+            if chunks.iter().all(|chunk| chunk.fingerprint == ZERO_CHUNK) {
+                self.segments.remove(&extent);
+            }
+        }
     }
 
     pub(super) fn remove(&mut self, segment: u64) {
@@ -128,5 +152,23 @@ impl Source for Volume {
             contents.segments.push(Chunks { chunks });
         }
         Ok(contents)
+    }
+}
+
+impl ComparedImage for Volume {
+    async fn list(&self, position: u64) -> Result<Listing, String> {
+        Source::list(self, Pass::Final, position).await
+    }
+
+    async fn fingerprints(&self, read: Read) -> Result<Contents, String> {
+        let segments = read.wanted.iter().map(|wanted| {
+            let chunks = self.segments.values().nth(wanted.position as usize);
+            let mut chunks = chunks.unwrap().clone();
+            chunks.iter_mut().for_each(|chunk| chunk.data.clear());
+            Chunks { chunks }
+        });
+        Ok(Contents {
+            segments: segments.collect(),
+        })
     }
 }

@@ -58,6 +58,7 @@ impl Fleet {
         }
         self.check_control(stack, action)?;
         if action == StackAction::Start && self.has_mixture(stack) {
+            self.check_volumes_complete(stack)?;
             self.set_mixture(stack, false);
         }
 

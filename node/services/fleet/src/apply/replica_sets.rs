@@ -200,7 +200,7 @@ impl Fleet {
         self.view.replica_sets.insert(key, set);
     }
 
-    fn forget_replica_set(&mut self, set: ReplicaSet) {
+    pub(super) fn forget_replica_set(&mut self, set: ReplicaSet) {
         self.mark_dirty(Key::ReplicaSet(set.volume.clone(), set.copy));
         self.view.replica_sets.remove(&(set.volume, set.copy));
     }
@@ -242,7 +242,7 @@ impl Fleet {
             _ => (volume.worker.unwrap_or(set.writer), volume.size_bytes),
         };
         set.size_bytes = size_bytes;
-        set.is_partial = volume.copy != Some(set.copy);
+        set.is_partial = volume.copy != Some(set.copy) || volume.is_incomplete;
         if writer != set.writer {
             if set.generation > 0 {
                 let [from, to] = [set.writer, writer].map(|id| self.view.worker_name(id));
@@ -522,6 +522,6 @@ fn choose_spread(mut ranks: Vec<(Rank, &Worker)>, labels: &[&str]) -> BTreeSet<W
 }
 
 /// Follows the clock, so that a restored cluster passes the generations that its backup lacks.
-fn raise_generation(set: &mut ReplicaSet, at: EntryContext) {
+pub(super) fn raise_generation(set: &mut ReplicaSet, at: EntryContext) {
     set.generation = set.generation.saturating_add(1).max(at.time_ms);
 }

@@ -3,7 +3,7 @@
 //! A transfer never changes the files of a volume. It makes a new copy, in a directory with a new
 //! name. One entry then makes that copy the volume and discards the old one, or else discards the
 //! new one. So whatever crashes, the record of a volume names a complete copy, and a late request
-//! can reach only a copy that is complete or discarded.
+//! can reach only a copy that is complete or discarded. The one exception is in `patches`.
 
 use super::replication::size_or_default;
 use crate::command::VolumeSeed;
@@ -360,7 +360,10 @@ impl Fleet {
             }
             // The files of a lost volume may turn up, and nobody has agreed to their deletion.
             let is_kept = volume.is_lost && transfer.is_import;
-            if let Some((worker, old)) = volume.worker.zip(volume.copy).filter(|_| !is_kept) {
+            if transfer.is_in_place() {
+                self.hand_over_replicas(&volume, copy, at);
+            } else if let Some((worker, old)) = volume.worker.zip(volume.copy).filter(|_| !is_kept)
+            {
                 self.discard(worker, &name, old);
             }
             let message = format!("volume {name} has its new files on {place}");
@@ -390,8 +393,14 @@ impl Fleet {
         }
         let reason: String = reason.chars().take(REASON_CHARS_MAX).collect();
         for (volume, transfer) in volumes {
-            self.discard(transfer.to, &volume.name, copy);
-            let message = format!("volume {} stays as it was: {reason}", volume.name);
+            let outcome = if transfer.is_in_place() {
+                self.fence_writers(&volume, at);
+                "is only partly restored"
+            } else {
+                self.discard(transfer.to, &volume.name, copy);
+                "stays as it was"
+            };
+            let message = format!("volume {} {outcome}: {reason}", volume.name);
             self.emit("volume.transfer_failed", transfer.to, message, at);
             self.store_volume(Volume {
                 transfer: None,
@@ -449,7 +458,7 @@ impl Fleet {
         Ok(())
     }
 
-    fn is_ready(&self, id: WorkerId) -> bool {
+    pub(super) fn is_ready(&self, id: WorkerId) -> bool {
         self.view
             .workers
             .get(&id)
@@ -572,7 +581,8 @@ impl Fleet {
         let place = self.view.worker_name(transfer.to);
         let message = format!("volume {} is being {verb} to {place}", volume.name);
         self.emit(kind, transfer.to, message, at);
-        if transfer.is_replicated && (transfer.is_import || !volume.is_replicated) {
+        let is_new = transfer.is_import && !transfer.is_in_place() || !volume.is_replicated;
+        if transfer.is_replicated && is_new {
             self.create_replica_set(&volume.name, transfer.copy, at);
         }
         self.set_transfer(volume, transfer, at);

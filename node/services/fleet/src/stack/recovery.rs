@@ -503,6 +503,7 @@ impl Fleet {
         } else if self.stacks.get(stack).is_some_and(is_unusable_copy) {
             format!("stack {stack} is an incomplete or removed copy: run `stack rm {stack}`")
         } else if self.has_mixture(stack) {
+            self.check_volumes_complete(stack)?;
             format!(
                 "stack {stack} is only partly restored: restore it again, or accept its data with \
                  `stack start {stack}`"
@@ -596,7 +597,7 @@ impl Fleet {
 
     fn is_volume_lost(&self, volume: &Volume) -> bool {
         match self.view.replica_set(volume) {
-            Some(set) => self.view.redundancy(set) == Redundancy::Lost,
+            Some(set) => volume.is_incomplete || self.view.redundancy(set) == Redundancy::Lost,
             None => {
                 let is_removed = |worker| !self.view.workers.contains_key(&worker);
                 volume.is_lost || volume.copy.is_some() && volume.worker.is_some_and(is_removed)

@@ -227,6 +227,49 @@ fn a_removed_volume_is_restored_elsewhere_if_the_chosen_worker_dies() {
 }
 
 #[test]
+fn a_volume_that_is_changed_in_place_is_unusable_until_an_import_succeeds() {
+    let mut test = TestFleet::with_workers(&["a", "b", "c"]);
+    let mut replicated = database("db", 1, "serve");
+    replicated.spec.volumes[0].replicated = true;
+    test.release(vec![replicated]);
+    test.run_storage();
+
+    let patch = || Command::VolumePatch {
+        name: "shop-data".to_owned(),
+        image_bytes: Some(1 << 20),
+    };
+    let volume = |test: &TestFleet| test.cluster.fleet.view.volumes["shop-data"].clone();
+    let replicas = |test: &TestFleet| {
+        let set = test.cluster.fleet.view.replica_set(&volume(test));
+        set.unwrap().clone()
+    };
+    let before = replicas(&test);
+    test.submit_restore(RestoreScope::Stack);
+    test.refused(patch(), "only by `stack restore`");
+
+    test.begin_writing();
+    test.apply_ok(patch());
+    let first = replicas(&test);
+    test.apply_ok(recovery(RecoveryChange::Abort));
+    test.refused(control(StackAction::Start), "only partly restored");
+    assert!(replicas(&test).is_partial);
+
+    test.submit_restore(RestoreScope::Stack);
+    test.begin_writing();
+    test.apply_ok(patch());
+    let second = replicas(&test);
+    let copy = volume(&test).transfer.unwrap().copy;
+    test.apply_ok(Command::VolumeCopied { copy });
+
+    let after = replicas(&test);
+    assert!(!volume(&test).is_incomplete && !after.is_partial);
+    assert!(after.group == before.group && after.copy == copy);
+    assert_eq!(test.cluster.fleet.view.replica_sets.len(), 1);
+    let generations = [before, first, second, after].map(|set| set.generation);
+    assert!(generations.is_sorted_by(|left, right| left < right));
+}
+
+#[test]
 fn a_stack_with_a_local_volume_gets_a_point_each_hour() {
     let mut test = TestFleet::deployed();
     let schedule = BackupSchedule {

@@ -94,7 +94,7 @@ impl TestFleet {
         self.report_storage(worker, report);
     }
 
-    fn run_storage(&mut self) {
+    pub(super) fn run_storage(&mut self) {
         let workers = self.cluster.fleet.view.workers.values();
         let up = Vec::from_iter(
             workers

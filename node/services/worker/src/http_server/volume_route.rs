@@ -2,7 +2,7 @@
 
 use crate::files::volumes::is_plain;
 use crate::http_server::{Server, check_manager, worker_status};
-use crate::transfer::{api_error, interrupted};
+use crate::transfer::{api_error, interrupted, other_copy};
 use base::error::{Code, Error};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
@@ -56,6 +56,17 @@ pub(super) async fn serve(
         }
         Action::Read(read) => read.is_exclusive && read.may_begin,
         Action::Write(_) | Action::WriteImage { .. } | Action::Checksum { .. } => false,
+        // The generation of its attachment fences all earlier writers.
+        Action::WritePatch(_) | Action::ComparePatch => false,
+        // A process that still writes to the old copy would also change the files that are kept.
+        Action::WriteDelta { base, .. } => {
+            let old = Request {
+                dir: other_copy(&request.dir, base),
+                ..request.clone()
+            };
+            check_unused(server, &old).await?;
+            false
+        }
         Action::Delete => true,
     };
     if is_exclusive {

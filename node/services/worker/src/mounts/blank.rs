@@ -18,10 +18,10 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
 const ALLOWANCE_BYTES_MAX: u64 = 16 << 20;
 
 pub(crate) struct BlankDevice {
-    clock: Clock,
+    pub(super) clock: Clock,
     mounter: Arc<dyn Mounter>,
     group: GroupId,
-    device: Box<dyn RawDevice>,
+    pub(super) device: Box<dyn RawDevice>,
     written_bytes: u64,
     /// How much may be written before the replicas are asked again.
     allowance_bytes: u64,
@@ -39,35 +39,53 @@ impl Mounts {
 
         let attaching = mounter.attach_blank(group, attachment.size_bytes);
         let device = in_time(&clock, attaching).await?;
-        Ok(device.map(|device| BlankDevice {
+        Ok(device.map(|device| BlankDevice::new(clock, mounter, group, device)))
+    }
+}
+
+impl BlankDevice {
+    pub(super) fn new(
+        clock: Clock,
+        mounter: Arc<dyn Mounter>,
+        group: GroupId,
+        device: Box<dyn RawDevice>,
+    ) -> Self {
+        BlankDevice {
             clock,
             mounter,
             group,
             device,
             written_bytes: 0,
             allowance_bytes: 0,
-        }))
+        }
     }
-}
 
-impl BlankDevice {
     pub(crate) async fn write(&mut self, offset: u64, data: Bytes) -> io::Result<()> {
         let len = data.len() as u64;
+        if !self.reserve(len).await {
+            return Err(io::Error::other(
+                "the image does not fit on the disks of its replicas, or in the quota of its \
+                 stack: free space, or remove the old volume first",
+            ));
+        }
+
+        self.written_bytes += len;
+        in_time(&self.clock, self.device.write(offset, data)).await
+    }
+
+    /// Whether the volume may grow by `len` bytes. No file system enforces the limit here.
+    pub(super) async fn reserve(&mut self, len: u64) -> bool {
         if self.allowance_bytes < len {
-            // No file system enforces the limit here. If no replica responds, the write waits.
+            // If no replica responds, the write waits.
             let available = self.available_bytes().await.unwrap_or(len);
             if available < len {
-                return Err(io::Error::other(
-                    "the image does not fit on the disks of its replicas, or in the quota of its \
-                     stack: free space, or remove the old volume first",
-                ));
+                return false;
             }
             self.allowance_bytes = available.min(ALLOWANCE_BYTES_MAX);
         }
 
         self.allowance_bytes -= len;
-        self.written_bytes += len;
-        in_time(&self.clock, self.device.write(offset, data)).await
+        true
     }
 
     pub(crate) async fn finish(self) -> io::Result<()> {
@@ -86,10 +104,13 @@ impl BlankDevice {
     }
 }
 
-async fn in_time<T>(clock: &Clock, work: impl Future<Output = Result<T, String>>) -> io::Result<T> {
+pub(super) async fn in_time<T>(
+    clock: &Clock,
+    work: impl Future<Output = Result<T, String>>,
+) -> io::Result<T> {
     let result = clock
         .timeout(clock.time_scale().of(QUORUM_TIMEOUT), work)
         .await;
     let result = result.unwrap_or_else(|_| Err("it has no quorum; see `volume ls`".to_owned()));
-    result.map_err(|why| io::Error::other(format!("cannot write to the new replicas: {why}")))
+    result.map_err(|why| io::Error::other(format!("cannot write to the replicas: {why}")))
 }

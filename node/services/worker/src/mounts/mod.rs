@@ -12,13 +12,15 @@
 //! The main loop publishes its tasks in the `table`, and reads back the state of their volumes: a
 //! task starts only while they are mounted, and is killed when a mount is lost. A `supervisor` for
 //! each volume starts and ends devices through the `mounter`. A `hold` keeps a volume mounted for
-//! other users; `images` are its snapshots; `blank` writes an imported image. `space` limits how
-//! much it may hold. `storage` connects the storage process to managers.
+//! other users; `images` are its snapshots; `blank` writes an imported image, and `patch` only
+//! what differs from one. `space` limits how much it may hold. `storage` connects the storage
+//! process to managers.
 
 mod blank;
 mod hold;
 mod images;
 mod mounter;
+mod patch;
 mod space;
 mod storage;
 mod supervisor;
@@ -30,6 +32,7 @@ pub(crate) use images::{Images, MountedImage};
 pub use mounter::{
     Device, DeviceConfig, DeviceState, Host, Mounter, Outcome, RawDevice, SnapshotId,
 };
+pub(crate) use patch::PatchedDevice;
 
 use crate::files::volumes::MOUNTS;
 use crate::manager_client::outbox::Outbox;

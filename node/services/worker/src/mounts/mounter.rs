@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
+use worker_protocol::assignment::Attachment;
 use worker_protocol::segments;
 
 /// The error is one sentence for people.
@@ -53,11 +54,23 @@ pub trait Mounter: Send + Sync {
     /// Attaches a new copy without mounting it, and discards all its blocks. None if it is
     /// formatted. Waits for a quorum without limit.
     fn attach_blank(&self, group: GroupId, size_bytes: u64) -> Outcome<Option<Box<dyn RawDevice>>>;
+
+    /// Attaches a copy as it is, without mounting it. Waits for a quorum without limit.
+    fn attach_raw(&self, attachment: Attachment) -> Outcome<Box<dyn RawDevice>>;
 }
 
-/// A volume that is attached but not mounted. Dropping it abandons what was written.
+/// A volume that is attached but not mounted. Dropping it abandons what was not flushed.
 pub trait RawDevice: Send + Sync {
+    fn size_bytes(&self) -> u64;
+
+    fn read(&self, offset: u64, len: usize) -> Outcome<Bytes>;
+
     fn write(&self, offset: u64, data: Bytes) -> Outcome<()>;
+
+    fn discard(&self, offset: u64, len: u64) -> Outcome<()>;
+
+    /// Commits all writes.
+    fn flush(&self) -> Outcome<()>;
 
     /// Commits all writes, then marks the volume as formatted, and detaches it.
     fn finish(&self) -> Outcome<()>;

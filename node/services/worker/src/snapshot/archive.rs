@@ -123,7 +123,7 @@ impl Archive {
                 .list(*position)
                 .map(|listing| listing.encode_to_vec()),
             Some(Action::Read(read)) => changes.read(read).map(|contents| contents.encode_to_vec()),
-            Some(Action::Release(())) | None => Err(out_of_order()),
+            Some(Action::Release(()) | Action::Fingerprints(_)) | None => Err(out_of_order()),
         };
 
         // A request that has failed in another way may have consumed a part of the inventory.

@@ -14,7 +14,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use worker_protocol::segments::{Key, SEGMENT_BYTES_MAX, Segment, UNSTABLE};
+use worker_protocol::segments::{FIRST_WINDOW, Key, SEGMENT_BYTES_MAX, Segment, UNSTABLE};
 use xxhash_rust::xxh3::Xxh3;
 
 /// Local volumes are backed up less often than replicated ones, so more of a database has changed,
@@ -23,8 +23,6 @@ const CHUNK_BYTES: u64 = 64 << 10;
 /// The part of a file in one segment. The last one also has up to 511 bytes of padding, which only
 /// a file that ends before the end of its window needs.
 const WINDOW_BYTES: u64 = SEGMENT_BYTES_MAX as u64;
-/// The windows of a file are numbered from here, after the segments of its header.
-const FIRST_WINDOW: u64 = 1 << 20;
 
 /// Which timestamps prove that a file has not changed.
 #[derive(Clone, Copy)]

@@ -119,6 +119,9 @@ fn carry_out(
         }
         Action::Delete
         | Action::WriteImage { .. }
+        | Action::WriteDelta { .. }
+        | Action::WritePatch(_)
+        | Action::ComparePatch
         | Action::Snapshot(_)
         | Action::Segments { .. }
         | Action::SuspendChecks => Err(ErrorKind::Unsupported.into()),

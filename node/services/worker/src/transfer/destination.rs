@@ -2,6 +2,7 @@
 //!
 //! Paths are resolved one name at a time and through no link, so none leads out of the directory.
 
+use super::delta::OldFile;
 use super::pax::{self, Attribute, Records, invalid_number};
 use crate::container::tree::invalid;
 use crate::tree::{self, Cursor, about};
@@ -97,6 +98,16 @@ impl Destination {
             fs::linkat(self.cursor.dir(), name, CWD, by_id, AtFlags::empty())?;
         }
         Ok(file.map(|file| (file, metadata)))
+    }
+
+    /// Replaces the file at `path`, which was just created, by a hard link to `old`. That fails if
+    /// the copies have separate file systems.
+    pub(super) fn link_to_old(&self, path: &Path, old: &OldFile) -> io::Result<()> {
+        let (_, name) = split(path)?;
+        let link = self.link_targets.join("old");
+        std::fs::create_dir_all(&self.link_targets)?;
+        fs::linkat(old.parent.dir(), name, CWD, &link, AtFlags::empty())?;
+        Ok(fs::renameat(CWD, &link, self.cursor.dir(), name)?)
     }
 
     /// Makes the files durable.
@@ -275,6 +286,14 @@ impl Metadata {
         Ok(fs::futimens(file, &self.times)?)
     }
 
+    /// Whether `file` has this mode, owner and time.
+    pub(super) fn describes(&self, file: &std::fs::Metadata) -> bool {
+        let time = self.times.last_modification;
+        file.mode() & 0o7777 == self.mode
+            && (file.uid(), file.gid()) == self.owner
+            && (file.mtime(), file.mtime_nsec()) == (time.tv_sec, time.tv_nsec)
+    }
+
     fn attribute_bytes(&self) -> usize {
         let bytes = |(name, value): &Attribute| size_of::<Attribute>() + name.len() + value.len();
         self.attributes.iter().map(bytes).sum()
@@ -282,7 +301,7 @@ impl Metadata {
 }
 
 /// The directories of a path, and its last name, which is `.` for the top.
-fn split(path: &Path) -> io::Result<(Vec<&OsStr>, &OsStr)> {
+pub(super) fn split(path: &Path) -> io::Result<(Vec<&OsStr>, &OsStr)> {
     let mut names = Vec::new();
     for component in path.components() {
         match component {

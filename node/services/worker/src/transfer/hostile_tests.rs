@@ -19,19 +19,17 @@ fn round_trip(build: impl FnOnce(&Path), part_bytes: usize) -> u64 {
     build(&from);
     let mut packer = Packer::new(&from, b"", 0).unwrap();
     let mut unpacker = Unpacker::new(&to).unwrap();
+    let mut archive_bytes = 0;
     while !packer.has_ended() {
-        unpacker
-            .add(&packer.next_part(part_bytes).unwrap())
-            .unwrap();
-        assert!(
-            unpacker.offset < 100 << 20,
-            "holes or paths are spelled out"
-        );
+        let part = packer.next_part(part_bytes).unwrap();
+        unpacker.add(&part).unwrap();
+        archive_bytes += part.len() as u64;
+        assert!(archive_bytes < 100 << 20, "holes or paths are spelled out");
     }
     unpacker.finish().unwrap();
     assert_eq!(hostile::describe(&from), hostile::describe(&to));
     remove(dir.path()).unwrap();
-    unpacker.offset
+    archive_bytes
 }
 
 proptest! {

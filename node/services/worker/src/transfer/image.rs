@@ -149,7 +149,11 @@ async fn receive(
     part: &[u8],
     is_last: bool,
 ) -> io::Result<State> {
-    for Run { offset, data } in records.add(part, is_last)? {
+    for run in records.add(part, is_last)? {
+        // The new copy has only zeros.
+        let Run::Data { offset, data } = run else {
+            continue;
+        };
         match &mut target {
             Target::Replicated(device) => device.write(offset, data).await?,
             Target::Local(staged) => staged.write(offset, data).await?,

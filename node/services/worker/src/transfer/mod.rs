@@ -3,10 +3,11 @@
 //! One loop serves all requests, one at a time. A new copy is unpacked beside the place of its
 //! files, and gets their name when it is durable. Sessions are only in memory. Replicated
 //! volumes and each `checksum` get a `dedicated` loop instead, and so does the import of each
-//! block `image`, which arrives as `records`.
+//! block `image` or `patch`, which arrive as `records`.
 //!
 //! `pack` and `unpack` convert between a directory and a tar archive, part by part. The library's
-//! reader and writer would each block a thread for a whole archive, so only its headers are used.
+//! reader and writer would each block a thread for a whole archive, so only its headers are used. A
+//! `delta` is an archive that takes unchanged contents from the old copy.
 
 #![expect(
     clippy::disallowed_methods,
@@ -16,11 +17,13 @@
 
 mod checksum;
 mod dedicated;
+mod delta;
 mod destination;
 #[cfg(test)]
 mod hostile_tests;
 mod image;
 mod pack;
+mod patch;
 mod pax;
 mod records;
 mod sparse;
@@ -36,10 +39,13 @@ use crate::mounts::Mounts;
 use crate::tree;
 use base::error::{Code, Error};
 use base::sync::lock;
+use base::types::TaskId;
 use bytes::Bytes;
 use dedicated::Dedicated;
+use delta::Delta;
 use image::ImageImport;
 pub(crate) use pack::{PackedMember, Packer, Piece};
+use patch::PatchImport;
 use rt::{Clock, Env, TaskGroup};
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File, Permissions};
@@ -51,6 +57,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use unpack::Unpacker;
 pub use unpack::unpack_volume;
+use worker_protocol::assignment::volume_dir;
 use worker_protocol::volume::{Action, PART_BYTES_MAX, Progress, Read, Request, Write};
 
 const QUEUE_LEN_MAX: usize = 16;
@@ -64,11 +71,19 @@ const PARTIAL: &str = "partial";
 type Answer = (Progress, Bytes);
 type Job = (Request, Bytes, oneshot::Sender<io::Result<Answer>>);
 
+/// What a dedicated loop does.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum LoopKind {
+    Files,
+    Image,
+    Patch,
+}
+
 /// A handle for requests to the loop.
 pub(crate) struct Transfers {
     jobs: mpsc::Sender<Job>,
-    /// By directory name, and whether the loop imports an image.
-    dedicated: Mutex<BTreeMap<(String, bool), mpsc::Sender<Job>>>,
+    /// By directory name.
+    dedicated: Mutex<BTreeMap<(String, LoopKind), mpsc::Sender<Job>>>,
     env: Env,
     tasks: TaskGroup,
     limits: SizeLimits,
@@ -102,44 +117,54 @@ impl Transfers {
     }
 
     fn queue_for(&self, request: &Request) -> mpsc::Sender<Job> {
-        let is_image = matches!(request.action, Action::WriteImage { .. });
-        let is_slow = is_image || matches!(request.action, Action::Checksum { .. });
-        if request.replicated.is_none() && !is_slow {
-            return self.jobs.clone();
-        }
+        let kind = match request.action {
+            Action::WriteImage { .. } => LoopKind::Image,
+            Action::WritePatch(_) | Action::ComparePatch => LoopKind::Patch,
+            Action::Checksum { .. } => LoopKind::Files,
+            _ if request.replicated.is_some() => LoopKind::Files,
+            _ => return self.jobs.clone(),
+        };
 
         let mut queues = lock(&self.dedicated);
         queues.retain(|_, jobs| !jobs.is_closed());
-        let entry = queues.entry((request.dir.clone(), is_image));
-        entry.or_insert_with(|| self.start_loop(is_image)).clone()
+        let entry = queues.entry((request.dir.clone(), kind));
+        entry.or_insert_with(|| self.start_loop(kind)).clone()
     }
 
-    fn start_loop(&self, is_image: bool) -> mpsc::Sender<Job> {
+    fn start_loop(&self, kind: LoopKind) -> mpsc::Sender<Job> {
         let (jobs, queue) = mpsc::channel(QUEUE_LEN_MAX);
-        let (clock, mounts) = (self.env.clock.clone(), self.mounts.clone());
-        let limits = SizeLimits {
+        let clock = self.env.clock.clone();
+        let mounts = self.mounts.clone();
+        let limits = || SizeLimits {
             io_thread: self.env.io_threads.open("volume"),
             ..self.limits.clone()
         };
 
-        if is_image {
-            let import = ImageImport {
-                clock,
-                mounts,
-                limits,
-                local: self.jobs.clone(),
-                state: image::State::New,
-            };
-            self.tasks.spawn(import.serve(queue));
-        } else {
-            let dedicated = Dedicated {
-                clock,
-                mounts,
-                limits,
-                hold: None,
-                copies: Copies::default(),
-            };
-            self.tasks.spawn(dedicated.serve(queue));
+        match kind {
+            LoopKind::Files => {
+                let dedicated = Dedicated {
+                    clock,
+                    mounts,
+                    limits: limits(),
+                    hold: None,
+                    copies: Copies::default(),
+                };
+                self.tasks.spawn(dedicated.serve(queue));
+            }
+            LoopKind::Image => {
+                let import = ImageImport {
+                    clock,
+                    mounts,
+                    limits: limits(),
+                    local: self.jobs.clone(),
+                    state: image::State::New,
+                };
+                self.tasks.spawn(import.serve(queue));
+            }
+            LoopKind::Patch => {
+                let import = PatchImport::new(clock, mounts);
+                self.tasks.spawn(import.serve(queue));
+            }
         }
         jobs
     }
@@ -204,6 +229,10 @@ async fn serve(mut queue: mpsc::Receiver<Job>, clock: Clock, limits: SizeLimits)
             Action::Write(write) if !copies.imports.contains_key(&name) => {
                 limits.mount_volume(&name, write.size_bytes).await
             }
+            Action::WriteDelta { write, base } if !copies.imports.contains_key(&name) => {
+                let old = limits.mount_volume(&other_copy(&name, base), 0).await;
+                old.and(limits.mount_volume(&name, write.size_bytes).await)
+            }
             Action::Delete => limits.unmount_volume(&name).await,
             _ => Ok(()),
         };
@@ -212,9 +241,15 @@ async fn serve(mut queue: mpsc::Receiver<Job>, clock: Clock, limits: SizeLimits)
             let result = prepared.and_then(|()| match action {
                 Action::Read(read) => copies.read(&name, read, now_ms),
                 Action::Write(write) => Ok((copies.write(&name, write, &part)?, Bytes::new())),
-                // See `snapshot`, `dedicated` and `image`.
+                Action::WriteDelta { write, base } => {
+                    let written = copies.write_with(&name, Some(base), write, &part)?;
+                    Ok((written, Bytes::new()))
+                }
+                // See `snapshot`, `dedicated`, `image` and `patch`.
                 Action::Snapshot(_)
                 | Action::WriteImage { .. }
+                | Action::WritePatch(_)
+                | Action::ComparePatch
                 | Action::Segments { .. }
                 | Action::SuspendChecks
                 | Action::Checksum { .. } => Err(ErrorKind::Unsupported.into()),
@@ -243,7 +278,25 @@ struct Copies {
     exports: VecDeque<Export>,
     /// The session of each incomplete copy. An error stays: a part may be half written, and a sync
     /// that has failed may succeed the next time without the data.
-    imports: BTreeMap<String, (u64, io::Result<Unpacker>)>,
+    imports: BTreeMap<String, (u64, io::Result<Import>)>,
+}
+
+struct Import {
+    unpacker: Unpacker,
+    /// None if the parts are a plain archive.
+    delta: Option<Delta>,
+    /// Where the next part begins.
+    offset: u64,
+}
+
+impl Import {
+    fn add(&mut self, part: &[u8]) -> io::Result<()> {
+        self.offset += part.len() as u64;
+        match &mut self.delta {
+            Some(delta) => delta.add(part, &mut self.unpacker),
+            None => self.unpacker.add(part),
+        }
+    }
 }
 
 struct Export {
@@ -319,28 +372,40 @@ impl Copies {
     }
 
     fn write(&mut self, name: &str, write: Write, part: &[u8]) -> io::Result<Progress> {
+        self.write_with(name, None, write, part)
+    }
+
+    /// With a `base`, the parts are a delta against that copy.
+    fn write_with(
+        &mut self,
+        name: &str,
+        base: Option<TaskId>,
+        write: Write,
+        part: &[u8],
+    ) -> io::Result<Progress> {
         let volume = self.volume(name);
+        let base = base.map(|base| self.volume(&other_copy(name, base)).join(FILES));
         let import = match self.imports.remove(name) {
             Some((session, import)) if session == write.session || import.is_err() => import,
             _ if self.exists(name)? => return self.confirm(name),
-            _ => begin_import(&volume),
+            _ => begin_import(&volume, base),
         };
-        let import = import.and_then(|mut unpacker| {
-            if write.offset == unpacker.offset {
+        let import = import.and_then(|mut import| {
+            if write.offset == import.offset {
                 self.check_space()?;
-                unpacker.add(part)?;
+                import.add(part)?;
                 if write.is_last {
-                    return complete(&volume, unpacker).map(|()| None);
+                    return complete(&volume, import.unpacker).map(|()| None);
                 }
             }
-            Ok(Some(unpacker))
+            Ok(Some(import))
         });
         let Some(import) = import.transpose() else {
             return self.confirm(name);
         };
         let progress = match &import {
-            Ok(unpacker) => Ok(Progress {
-                offset: unpacker.offset,
+            Ok(import) => Ok(Progress {
+                offset: import.offset,
                 ..Progress::default()
             }),
             Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
@@ -396,12 +461,23 @@ impl Copies {
     }
 }
 
-fn begin_import(volume: &Path) -> io::Result<Unpacker> {
+/// The directory name of another copy of the volume that has the directory `name`.
+pub(crate) fn other_copy(name: &str, copy: TaskId) -> String {
+    let volume = name.rsplit_once('.').map_or(name, |(volume, _)| volume);
+    volume_dir(volume, Some(copy))
+}
+
+fn begin_import(volume: &Path, base: Option<PathBuf>) -> io::Result<Import> {
     let partial = volume.join(PARTIAL);
     tree::remove(&partial)?;
     fs::create_dir_all(&partial)?;
     fs::set_permissions(volume, Permissions::from_mode(CLOSED_MODE))?;
-    Unpacker::new(&partial)
+
+    Ok(Import {
+        unpacker: Unpacker::new(&partial)?,
+        delta: base.map(Delta::new),
+        offset: 0,
+    })
 }
 
 fn complete(volume: &Path, mut unpacker: Unpacker) -> io::Result<()> {

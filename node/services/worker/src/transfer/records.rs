@@ -4,7 +4,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use std::io;
-use worker_protocol::volume::{IMAGE_BLOCK_BYTES, IMAGE_END, IMAGE_RECORD_BYTES_MAX};
+use worker_protocol::volume::{IMAGE_BLOCK_BYTES, IMAGE_END, IMAGE_RECORD_BYTES_MAX, ZEROS_FLAG};
 
 const HEADER_BYTES: usize = IMAGE_END.len();
 const ZEROS: &[u8] = &[0; IMAGE_BLOCK_BYTES];
@@ -13,6 +13,8 @@ pub(super) struct Records {
     image_bytes: u64,
     /// The beginning of a record.
     buffer: BytesMut,
+    /// Whether the records may come in any order.
+    is_patch: bool,
     /// The end of the previous record in the image.
     next_offset: u64,
     has_ended: bool,
@@ -20,11 +22,18 @@ pub(super) struct Records {
     pub(super) received_bytes: u64,
 }
 
-/// Consecutive blocks, none of which is all zeros.
+/// Consecutive blocks of the image.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Run {
-    pub(super) offset: u64,
-    pub(super) data: Bytes,
+pub(super) enum Run {
+    /// None of the blocks is all zeros.
+    Data {
+        offset: u64,
+        data: Bytes,
+    },
+    Zeros {
+        offset: u64,
+        len: u64,
+    },
 }
 
 impl Records {
@@ -32,9 +41,17 @@ impl Records {
         Records {
             image_bytes,
             buffer: BytesMut::new(),
+            is_patch: false,
             next_offset: 0,
             has_ended: false,
             received_bytes: 0,
+        }
+    }
+
+    pub(super) fn of_patch(image_bytes: u64) -> Self {
+        Records {
+            is_patch: true,
+            ..Records::new(image_bytes)
         }
     }
 
@@ -46,10 +63,18 @@ impl Records {
         let mut runs = Vec::new();
         while !self.has_ended && self.buffer.len() >= HEADER_BYTES {
             let mut header = &self.buffer[..];
-            let (offset, len) = (header.get_u64_le(), header.get_u32_le() as usize);
-            self.has_ended = len == 0;
+            let offset = header.get_u64_le();
+            let flagged = header.get_u32_le();
+            let len = (flagged & !ZEROS_FLAG) as usize;
+            self.has_ended = flagged == 0;
             if !self.has_ended {
                 self.check_header(offset, len)?;
+            }
+
+            if flagged & ZEROS_FLAG != 0 {
+                self.buffer.advance(HEADER_BYTES);
+                self.add_zeros(offset, len as u64, &mut runs);
+                continue;
             }
             if header.len() < len {
                 break;
@@ -75,7 +100,7 @@ impl Records {
             "does not consist of whole blocks of 4 KiB"
         } else if len > IMAGE_RECORD_BYTES_MAX {
             "is longer than 2 MiB"
-        } else if offset < self.next_offset {
+        } else if offset < self.next_offset && !self.is_patch {
             "does not follow the previous one"
         } else if offset >= self.image_bytes {
             "is beyond `image_bytes`"
@@ -94,18 +119,26 @@ impl Records {
         for blocks in is_zero.chunk_by(|left, right| left == right) {
             let data = rest.split_to(blocks.len() * IMAGE_BLOCK_BYTES);
             let end = offset + data.len() as u64;
-            if !blocks[0] {
-                if end > self.image_bytes {
-                    return Err(invalid(&format!(
-                        "its data up to offset {end} is beyond `image_bytes`"
-                    )));
-                }
-                runs.push(Run { offset, data });
+            if blocks[0] {
+                self.add_zeros(offset, data.len() as u64, runs);
+            } else if end <= self.image_bytes {
+                runs.push(Run::Data { offset, data });
+            } else {
+                return Err(invalid(&format!(
+                    "its data up to offset {end} is beyond `image_bytes`"
+                )));
             }
             offset = end;
         }
         self.next_offset = offset;
         Ok(())
+    }
+
+    fn add_zeros(&self, offset: u64, len: u64, runs: &mut Vec<Run>) {
+        let len = len.min(self.image_bytes.saturating_sub(offset));
+        if len > 0 {
+            runs.push(Run::Zeros { offset, len });
+        }
     }
 }
 
@@ -117,7 +150,7 @@ fn invalid(why: &str) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use worker_protocol::volume::image_record;
+    use worker_protocol::volume::{image_record, zeros_record};
 
     const BLOCK: u64 = IMAGE_BLOCK_BYTES as u64;
 
@@ -126,15 +159,37 @@ mod tests {
         blocks.flatten().collect()
     }
 
+    fn data(block: u64, values: &[u8]) -> Run {
+        Run::Data {
+            offset: block * BLOCK,
+            data: blocks(values).into(),
+        }
+    }
+
+    fn zeros(block: u64, count: u64) -> Run {
+        Run::Zeros {
+            offset: block * BLOCK,
+            len: count * BLOCK,
+        }
+    }
+
     #[test]
-    fn parts_may_be_cut_anywhere_and_zeros_are_skipped() {
+    fn a_patch_may_free_blocks_before_it_writes_earlier_ones() {
+        let freed = zeros_record(8 * BLOCK..12 * BLOCK);
+        let written = image_record(0, &blocks(&[1]));
+        let stream = [&freed, &written, IMAGE_END].concat();
+
+        let runs = Records::of_patch(10 * BLOCK).add(&stream, true).unwrap();
+
+        assert_eq!(runs, [zeros(8, 2), data(0, &[1])]);
+    }
+
+    #[test]
+    fn parts_may_be_cut_anywhere_and_zeros_are_told_from_data() {
         let first = image_record(BLOCK, &blocks(&[1, 2, 0, 3]));
         let second = image_record(9 * BLOCK, &blocks(&[4, 0, 0]));
         let stream = [&first, &second, IMAGE_END].concat();
-        let expected = [(1, &[1, 2][..]), (4, &[3]), (9, &[4])].map(|(block, values)| Run {
-            offset: block * BLOCK,
-            data: blocks(values).into(),
-        });
+        let expected = [data(1, &[1, 2]), zeros(3, 1), data(4, &[3]), data(9, &[4])];
 
         for part_bytes in [1, 5, 12, 4_097, stream.len()] {
             let (mut records, mut runs) = (Records::new(10 * BLOCK), Vec::new());

@@ -3,6 +3,7 @@
 use super::*;
 use std::os::unix::fs::{MetadataExt, symlink};
 use tar::EntryType;
+use worker_protocol::delta::{Kept, Record};
 
 fn copies(dir: &tempfile::TempDir) -> Copies {
     Copies {
@@ -143,4 +144,79 @@ fn only_a_whole_archive_makes_a_copy_and_only_once() {
     assert!(import(&mut copies, "a.2", &whole).is_err());
     assert!(copies.read("a.2", begin(), 0).is_err());
     assert!(!copies.volume("a.2").exists());
+}
+
+/// The delta of `archive`, in which the files that are filled with a byte of `kept` are kept.
+fn delta(archive: &[u8], kept: &[(u8, bool)]) -> Vec<u8> {
+    let records = archive.chunks(512).map(|block| {
+        match kept.iter().find(|(byte, _)| block == [*byte; 512]) {
+            None => [&Record::Literal(512).encode(), block].concat(),
+            Some(&(_, is_whole_file)) => Record::Kept(Kept {
+                bytes: 512,
+                fingerprint: xxhash_rust::xxh3::xxh3_64(block),
+                is_whole_file,
+            })
+            .encode(),
+        }
+    });
+    records.flatten().collect()
+}
+
+fn import_delta(copies: &mut Copies, name: &str, delta: &[u8]) -> io::Result<()> {
+    let mut write = Write::default();
+    for part in delta.chunks(333) {
+        let written = copies.write_with(name, Some(TaskId(1)), write, part)?;
+        write.offset = written.offset;
+    }
+    write.is_last = true;
+    copies.write(name, write, b"").map(drop)
+}
+
+#[test]
+fn a_delta_links_unchanged_files_and_never_changes_the_old_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut copies = copies(&dir);
+    let [old, new] = ["a.1", "a.2"].map(|name| copies.volume(name).join(FILES));
+    fs::create_dir_all(old.join("base")).unwrap();
+    fs::write(old.join("base/same"), [1; 2_048]).unwrap();
+    fs::write(old.join("changed"), [[2; 512], [3; 512]].concat()).unwrap();
+    let archive = export(&mut copies, "a.1");
+    let present = [[2; 512], [4; 512]].concat();
+    fs::write(old.join("changed"), &present).unwrap();
+
+    import_delta(
+        &mut copies,
+        "a.2",
+        &delta(&archive, &[(1, true), (2, false)]),
+    )
+    .unwrap();
+
+    let inode = |top: &Path| fs::metadata(top.join("base/same")).unwrap().ino();
+    assert_eq!(inode(&new), inode(&old));
+    assert_eq!(fs::read(old.join("changed")).unwrap(), present);
+    copies.delete("a.1").unwrap();
+    assert!(export(&mut copies, "a.2") == archive);
+}
+
+#[test]
+fn a_delta_keeps_nothing_that_differs_or_is_behind_a_link() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut copies = copies(&dir);
+    let file = copies.volume("a.1").join(FILES).join("file");
+    fs::create_dir_all(file.parent().unwrap()).unwrap();
+    fs::write(&file, [1; 512]).unwrap();
+    let delta = delta(&export(&mut copies, "a.1"), &[(1, true)]);
+
+    let outside = dir.path().join("outside");
+    fs::rename(&file, &outside).unwrap();
+    symlink(&outside, &file).unwrap();
+    let linked = import_delta(&mut copies, "a.2", &delta).unwrap_err();
+
+    fs::remove_file(&file).unwrap();
+    fs::write(&file, [2; 512]).unwrap();
+    let changed = import_delta(&mut copies, "a.3", &delta).unwrap_err();
+
+    for error in [linked, changed] {
+        assert!(error.to_string().contains("differs"), "{error}");
+    }
 }

@@ -2,6 +2,7 @@
 //!
 //! The memory does not grow with the archive, and the data of the files is no larger than it is.
 
+use super::delta::OldFile;
 use super::destination::{Destination, Metadata};
 use super::pax::{self, BLOCK_BYTES, EXTENSION_BYTES_MAX, Records};
 use super::sparse::{self, Extents, MapReader};
@@ -11,9 +12,10 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use tar::{EntryType, Header};
+use worker_protocol::delta::Kept;
 
 /// Such a piece of a file becomes a hole.
 const ZEROS: &[u8] = &[0; 4096];
@@ -29,7 +31,6 @@ pub(super) struct Unpacker {
     padding: usize,
     /// The extensions for the next entry, and their length.
     extensions: (Records, u64),
-    pub(super) offset: u64,
     /// See [`pax::IMPORTED`].
     pub(super) imported: Vec<u8>,
 }
@@ -50,6 +51,10 @@ struct NewFile {
     length: u64,
     /// Its length in the archive, without the blocks of its map that have been read.
     stored_bytes: u64,
+    /// Present once some of its contents were kept.
+    old: Option<Box<OldFile>>,
+    /// Whether its name leads to `old` now, which must not change.
+    is_linked: bool,
 }
 
 /// Unpacks a whole archive of a volume into the empty directory `top`.
@@ -72,14 +77,44 @@ impl Unpacker {
             buffer: Vec::new(),
             padding: 0,
             extensions: Default::default(),
-            offset: 0,
             imported: Vec::new(),
         })
     }
 
     /// Takes the next bytes of the archive. Nothing may follow an error.
-    pub(super) fn add(&mut self, mut part: &[u8]) -> io::Result<()> {
-        self.offset += part.len() as u64;
+    pub(super) fn add(&mut self, part: &[u8]) -> io::Result<()> {
+        self.parse(part, false)
+    }
+
+    /// Takes the next bytes from the file at the same path in the directory `base`.
+    pub(super) fn add_kept(&mut self, base: &Path, kept: Kept) -> io::Result<()> {
+        let data = self.read_kept(base, kept);
+        self.parse(&data.map_err(|error| about(&self.path, &error))?, true)
+    }
+
+    fn read_kept(&mut self, base: &Path, kept: Kept) -> io::Result<Vec<u8>> {
+        let Expected::Contents(new, left) = &mut self.expected else {
+            return Err(io::Error::other("only the contents of a file can be kept"));
+        };
+
+        let old = match new.old.take() {
+            Some(old) => old,
+            None => {
+                let old = OldFile::open(base, &self.path)?;
+                let found = old.file.metadata()?;
+                // Two files that are links in the old copy may be separate in the archive.
+                new.is_linked = kept.is_whole_file
+                    && found.nlink() == 1
+                    && found.len() == new.length
+                    && new.metadata.describes(&found)
+                    && self.destination.link_to_old(&self.path, &old).is_ok();
+                Box::new(old)
+            }
+        };
+        new.old.insert(old).read(left, kept)
+    }
+
+    fn parse(&mut self, mut part: &[u8], is_kept: bool) -> io::Result<()> {
         while !part.is_empty() {
             if self.padding > 0 {
                 self.padding -= take(&mut part, self.padding as u64).len();
@@ -97,6 +132,13 @@ impl Unpacker {
                 Expected::SparseMap(file, reader) => self
                     .sparse_map(file, reader, &mut part)
                     .map_err(|error| about(&self.path, &error))?,
+                Expected::Contents(file, left)
+                    if file.is_linked && !is_kept && !left.is_empty() =>
+                {
+                    return Err(io::Error::other(
+                        "a file that is kept whole has new contents",
+                    ));
+                }
                 Expected::Contents(file, left) => self
                     .contents(file, left, &mut part)
                     .map_err(|error| about(&self.path, &error))?,
@@ -199,6 +241,8 @@ impl Unpacker {
             metadata,
             length,
             stored_bytes,
+            old: None,
+            is_linked: false,
         };
         Ok(match sparse_length {
             Some(_) => Expected::SparseMap(file, MapReader::default()),
@@ -233,8 +277,10 @@ impl Unpacker {
         part: &mut &[u8],
     ) -> io::Result<Expected> {
         let Some(mut range) = sparse::take_front(&mut left, part.len()) else {
-            new.file.set_len(new.length)?;
-            new.metadata.apply(&new.file)?;
+            if !new.is_linked {
+                new.file.set_len(new.length)?;
+                new.metadata.apply(&new.file)?;
+            }
             self.padding = pax::padding(new.stored_bytes);
             return Ok(Expected::Header);
         };
@@ -244,7 +290,7 @@ impl Unpacker {
                 part,
                 (page - range.start % page).min(range.end - range.start),
             );
-            if !is_zero(piece) {
+            if !new.is_linked && !is_zero(piece) {
                 new.file.write_all_at(piece, range.start)?;
             }
             range.start += piece.len() as u64;
