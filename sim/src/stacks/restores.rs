@@ -22,10 +22,12 @@ use crate::recovery::{open_with_keys, schedule};
 use crate::run::ending::{Attempt, Ending, Workload, eventually};
 use crate::run::report::Report;
 use crate::trace::Level;
+use crate::traffic::payload;
 use crate::workers::newest;
 use crate::workers::volume_data::{Location, places};
 use ::operator::backups::Repository;
 use backup::Manifest;
+use bytes::Bytes;
 use fleet::Fleet;
 use futures::FutureExt;
 use futures::future::{LocalBoxFuture, join_all};
@@ -70,6 +72,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUTS: &str = "--timeout 1500ms --wait-timeout 3s";
 /// How often the model looks at the state. Its bounds are less strict by this time.
 const WATCH_INTERVAL: Duration = Duration::from_millis(10);
+/// A restore of a local volume keeps only files of more than 64 KiB.
+const LARGE_RECORD_BYTES: usize = 65 << 10;
 
 pub(crate) struct Restores {
     run: Rc<Run>,
@@ -135,6 +139,9 @@ impl Restores {
         run.set_schedule().await?;
 
         // So that the faults can hit a restore from their first moment on.
+        if run.draw(0..3) == 0 {
+            run.write_record(payload(0, LARGE_RECORD_BYTES));
+        }
         run.write_once().await;
         eventually(async || run.command(&format!("stack backup {STACK}")).await).await?;
 
@@ -195,11 +202,16 @@ impl Run {
         }
     }
 
-    async fn write_once(&self) {
+    fn write_record(&self, record: Bytes) {
         for container in self.app.containers(None) {
             // A frozen process writes nothing. The model follows the sync by itself.
-            container.program.volumes.store("row".into()).now_or_never();
+            let volumes = &container.program.volumes;
+            volumes.store(record.clone()).now_or_never();
         }
+    }
+
+    async fn write_once(&self) {
+        self.write_record("row".into());
         timeout(TIMEOUT, self.app.put(None)).await.ok();
         timeout(TIMEOUT, self.app.produce(None)).await.ok();
     }
@@ -520,6 +532,18 @@ fn follow_states(cluster: &Cluster, judged: Arc<Mutex<BTreeMap<u64, Judged>>>) {
             .and_then(|stack| stack.restore());
         if let Some(point) = restore.and_then(|restore| judged.get(&restore.info.point)) {
             volumes.model().restored.clone_from(&point.writes);
+        }
+        for volume in new
+            .fleet
+            .view
+            .volumes
+            .values()
+            .filter(|it| it.is_incomplete)
+        {
+            recorder.sometimes(match volume.transfer {
+                Some(_) => "a volume was restored in place",
+                None => "a restore in place was interrupted",
+            });
         }
         copies::follow(&mut volumes.model(), new, &judged);
         volumes.follow(old, new);

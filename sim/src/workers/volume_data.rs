@@ -19,13 +19,13 @@ use base::types::GroupId;
 use bytes::Bytes;
 use scenarios::{Failure, failure};
 use state::ClusterState;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use worker::files::volumes::{FILES, make};
-use worker_protocol::assignment::Assignment;
+use worker_protocol::assignment::{Assignment, volume_dir};
 use workloads::stacks::volumes::{Files, Volumes};
 use workloads::stacks::{EDIT_LABEL, RUN_VARIABLE, is_own};
 
@@ -127,6 +127,8 @@ pub struct VolumeData {
     model: Arc<Mutex<Volumes>>,
     /// The last one of each replicated copy, by directory.
     commits: Arc<Mutex<BTreeMap<String, Commit>>>,
+    /// The copies that a restore has written in place. They are checked from their first mount on.
+    patched: Arc<Mutex<BTreeSet<String>>>,
     recorder: Recorder,
 }
 
@@ -135,6 +137,7 @@ impl VolumeData {
         VolumeData {
             model: Arc::default(),
             commits: Arc::default(),
+            patched: Arc::default(),
             recorder,
         }
     }
@@ -254,6 +257,7 @@ impl VolumeData {
                 self.model().begin_import(&volume.name, dir);
             }
         }
+        self.follow_patches(old, new);
         for (name, Location { host, .. }) in places(old) {
             if is_orphan(new, &name) {
                 self.recorder
@@ -293,10 +297,29 @@ impl VolumeData {
         }
     }
 
+    /// The replicas of a volume that is restored in place pass to its new copy, with other commits.
+    fn follow_patches(&self, old: &ClusterState, new: &ClusterState) {
+        for before in old.fleet.view.volumes.values() {
+            let name = &before.name;
+            let after = new.fleet.view.volumes.get(name).and_then(|it| it.copy);
+            if let Some(patch) = before.transfer.filter(|it| it.is_in_place())
+                && after == Some(patch.copy)
+            {
+                lock(&self.patched).insert(volume_dir(name, after));
+                if let Some(commit) = lock(&self.commits).get_mut(&volume_dir(name, before.copy)) {
+                    commit.group = GroupId::default();
+                }
+            }
+        }
+    }
+
     pub(crate) fn check(&self, place: &Location) {
         let found = if place.is_replicated {
             let commits = lock(&self.commits);
             let files = commits.get(&place.dir).map(|commit| commit.files.clone());
+            if files.is_none() && lock(&self.patched).contains(&place.dir) {
+                return;
+            }
             files.unwrap_or_default()
         } else {
             simdisk::disk(&place.host).durable_tree(&place.files())
