@@ -89,6 +89,20 @@ class Database:
         assert self.sql(cluster, service, self.integrity).split() == self.intact.split()
         assert self.sql(cluster, service, SUMS) == "0"
 
+    def check_copy(self, cluster, number, commits, restore):
+        """Checks new volumes, which get their files from `restore(source, target)`."""
+        copy, stack = f"copy{number}", f"check{number}"
+        volumes = {f"{copy}-{part}": {"external": True} for part in ("data", "log")}
+        for volume in volumes:
+            cluster.cli(f"volume create {volume} --node m2")
+            restore(volume.replace(copy, "bank-db"), volume)
+
+        cluster.apply(json.dumps({"name": stack, "services": {"db": self.service(copy)}, "volumes": volumes}))
+        self.check(cluster, f"{stack}-db", commits)
+        cluster.cli(f"stack rm {stack}")
+        for volume in volumes:
+            cluster.cli(f"volume rm {volume}", seconds=30)
+
 
 POSTGRES = max(glob.glob("/usr/lib/postgresql/*"), default="/usr/lib/postgresql/VERSION")
 INNODB = "--no-defaults --datadir=/data --innodb-log-group-home-dir=/log --innodb-log-file-size=8M"
@@ -126,7 +140,11 @@ DATABASES = {
 }
 
 
-def cut_power_during_a_backup(cluster, command=BACKUP):
+def import_files(cluster, directory, volume):
+    expect("", f"tar -cC {directory} . | env {cluster['m1'].command} volume import {volume} --replace")
+
+
+def cut_power_during(cluster, command):
     """The machine of the database loses power. Replicated volumes fail over meanwhile."""
     machine = cluster[cluster.json("volume inspect bank-db-data")["node"]]
     other = next(other for other in cluster if other is not machine)
@@ -145,25 +163,16 @@ def test_every_backup_under_load_restores_across_power_cuts_and_prunes(cluster, 
     database.start(cluster, {"x-replicated": kind == "replicated"})
     for number in range(RESTORES):
         if number % 5 == 2:
-            cut_power_during_a_backup(cluster)
-        commits, copy = database.back_up(cluster), f"copy{number}"
+            cut_power_during(cluster, BACKUP)
+        commits = database.back_up(cluster)
 
-        for part in "data", "log":
-            source, target = f"bank-db-{part}", f"{copy}-{part}"
-            cluster.cli(f"volume create {target} --node m2")
-            if number % 5 == 3:
-                files = restic.unpack(source)
-                expect("", f"tar -cC {files} . | env {cluster['m1'].command} volume import {target} --replace")
-            else:
-                cluster.cli(f"backup restore-volumes --storage backups --volume {source} --into {target} --replace")
+        def with_restic(source, target):
+            import_files(cluster, restic.unpack(source), target)
 
-        volumes = {f"{copy}-{part}": {"external": True} for part in ("data", "log")}
-        stack = f"check{number}"
-        cluster.apply(json.dumps({"name": stack, "services": {"db": database.service(copy)}, "volumes": volumes}))
-        database.check(cluster, f"{stack}-db", commits)
-        cluster.cli(f"stack rm {stack}")
-        for volume in volumes:
-            cluster.cli(f"volume rm {volume}", seconds=30)
+        def with_seaworthy(source, target):
+            cluster.cli(f"backup restore-volumes --storage backups --volume {source} --into {target} --replace")
+
+        database.check_copy(cluster, number, commits, with_restic if number % 5 == 3 else with_seaworthy)
 
 
 @pytest.mark.parametrize("kind", ["local", "replicated"])
@@ -174,13 +183,23 @@ def test_every_restore_point_under_load_undoes_a_dropped_table(cluster, name, ki
     os.mkdir("points")
     cluster.cli(f"backup schedule set --storage {os.path.abspath('points')} --every 30s --keep-last 5 --keep-daily 0s")
     for number in range(RESTORES):
-        if number % 5 == 2:
-            cut_power_during_a_backup(cluster, "stack backup bank")
+        if number % 6 == 1:
+            cut_power_during(cluster, "stack backup bank")
         commits = database.await_commits(cluster)
         point = cluster.json("stack backup bank")["id"]
 
+        def with_restic(source, target):
+            import_files(cluster, restic.unpack(source, "points", flags=f"--stack bank --point {point}"), target)
+
+        if number % 6 == 2:
+            database.check_copy(cluster, number, commits, with_restic)
+
         database.sql(cluster, "bank-db", "drop table history;")
-        cluster.cli(f"stack restore bank --point {point} --yes")
+        if number % 6 == 4:
+            cluster.cli(f"stack restore bank --point {point} --yes --detach")
+            cut_power_during(cluster, "stack ps bank")
+        else:
+            cluster.cli(f"stack restore bank --point {point} --yes")
         database.check(cluster, "bank-db", commits)
 
 

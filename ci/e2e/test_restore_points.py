@@ -198,3 +198,30 @@ def test_points_belong_to_the_stack_and_not_to_its_name(cluster, storage):
     assert code != 0 and "has no restore point" in output, output
     code, output = first_team(f"stack restore shop --point {point} --yes")
     assert code == 0, output
+
+
+@pytest.mark.parametrize("kind", ["local", "replicated"])
+def test_a_restore_needs_no_space_for_what_has_not_changed(new_cluster, kind):
+    cluster = new_cluster(disk_bytes=1500 << 20)
+    registry.push("library/idle:latest", registry.Layer(), Cmd=["sleep", "9999"], StopSignal="SIGKILL")
+    cluster.apply(json.dumps({"name": "shop", "services": {"app": {"image": "idle", "volumes": ["data:/data"]}},
+                              "volumes": {"data": {"x-replicated": kind == "replicated"}}}))
+
+    def run(script):
+        return cluster.cli(f"--timeout 5m service exec shop-app -- sh -ec {shlex.quote(script)}")
+
+    # The stack's part of the disk is too small for a second copy.
+    run("cd /data; head -c 20000001 /dev/urandom > 0; for n in $(seq 20); do cp 0 $n; sync; done")
+    before = run("cd /data; md5sum *")
+    Path("backups").mkdir()
+    cluster.cli("backup key > key.txt")
+    cluster.cli(f"backup schedule set --storage {Path('backups').resolve()}")
+    point = cluster.json("stack backup shop")["id"]
+
+    run("cd /data; echo changed | dd of=7 bs=1 seek=9000000 conv=notrunc; rm 8; echo new > new")
+    after = run("cd /data; md5sum *")
+    undo = cluster.cli(f"stack restore shop --point {point} --yes --wait-timeout 3m").split("--point")[-1].strip()
+    assert run("cd /data; md5sum *") == before
+
+    cluster.cli(f"stack restore shop --point {undo} --yes --wait-timeout 3m")
+    assert run("cd /data; md5sum *") == after

@@ -11,10 +11,10 @@ from . import binary, expect
 PAGE = Path(__file__).resolve().parents[2] / "docs/operate/restic.md"
 
 
-def unpack(volume, storage="backups", key="key.txt", backup=None):
+def unpack(volume, storage="backups", key="key.txt", flags=""):
     """Checks the repository of `volume`, and returns a new directory with its files. It needs no cluster."""
     download, archive, image, check = re.findall(r"```sh\n(.*?)```", PAGE.read_text(), re.S)
-    download = download.replace("shop-data", volume + (f" --backup {backup}" if backup else ""))
+    download = download.replace("shop-data", f"{volume} {flags}")
     directory = Path(f"unpacked-{volume}").resolve()
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir()
