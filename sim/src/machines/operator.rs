@@ -330,6 +330,18 @@ impl Operator {
         let Some(worker) = state.fleet.worker(from) else {
             return;
         };
+
+        // The operator of the stacks may have drained it, and ends that only after this removal.
+        let is_active = |name: &&str| {
+            let worker = state.fleet.worker(name);
+            worker.is_some_and(|worker| worker.availability != Availability::Drain)
+        };
+        let others = self.model.machines.iter().map(String::as_str);
+        let active = [to].into_iter().chain(others).find(is_active);
+        let to = active
+            .filter(|_| self.done.load(Ordering::Relaxed))
+            .unwrap_or(to);
+
         for volume in state.fleet.view.volumes.values() {
             let line = match volume.transfer {
                 Some(transfer) if transfer.is_import && self.done.load(Ordering::Relaxed) => {

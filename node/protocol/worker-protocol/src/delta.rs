@@ -1,4 +1,4 @@
-//! A tar archive without the file contents that the worker has already, in the old copy of a volume.
+//! A tar archive without the file contents that the old copy of a volume has already.
 //!
 //! It is a sequence of records. Each has a kind (1 byte), a length (4) and a fingerprint (8),
 //! little-endian. The data follows only in a [`Record::Literal`].

@@ -1,9 +1,9 @@
 //! Restores a volume from a snapshot, and transfers only the chunks that differ.
 //!
-//! A replicated volume is itself compared with the snapshot, and changed in place. So an interrupted
-//! restore continues where it was, and another one may begin from any state. The fingerprints of a
-//! local volume depend on timestamps, so a snapshot of its present is compared instead, and its
-//! worker verifies what it keeps.
+//! A replicated volume is itself compared with the snapshot, and changed in place. So an
+//! interrupted restore continues where it was, and another one may begin from any state. The
+//! fingerprints of a local volume depend on timestamps, so a snapshot of its present is compared
+//! instead, and its worker verifies what it keeps.
 
 use super::Repository;
 use super::restore_volumes::record_of;
@@ -59,8 +59,8 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Gives the files of this archive to the local volume `name`. Fails, and leaves the volume as it
-    /// is, unless that is equal to `present`.
+    /// Gives the files of this archive to the local volume `name`. Fails, and leaves the volume as
+    /// it is, unless that is equal to `present`.
     pub async fn patch_files(
         &self,
         remote: &Remote,
@@ -78,8 +78,8 @@ impl Snapshot {
         import.finish(written).await.map(drop)
     }
 
-    /// Makes the replicated volume `name` equal to this image. Unless it returns [`Patched::Equal`],
-    /// the volume is left incomplete.
+    /// Makes the replicated volume `name` equal to this image. Without [`Patched::Equal`], the
+    /// volume is left incomplete.
     pub async fn patch_image(&self, remote: &Remote, name: &str) -> Result<Patched, Error> {
         let mut import = self.start_import(remote, name).await?;
         let written = match Box::pin(self.write_image(&mut import)).await {
