@@ -44,7 +44,8 @@ pub struct Layout {
     pub time_scale: TimeScale,
     /// `workers.down_after_ms`, as the managers have it.
     pub down_after: Duration,
-    /// Whether the feature level has allowed probes between machines from the start.
+    /// Whether the feature level has allowed probes between machines, and the rest of version 0.3,
+    /// from the start.
     pub has_probes: bool,
 }
 
@@ -174,6 +175,13 @@ impl Situation<'_> {
         !self.layout.has_probes && self.active().any(is_gray)
     }
 
+    /// Whether a disk accepts no writes in a cluster that, like version 0.2, takes only saved
+    /// reports. A task that was about to start there cannot be replaced.
+    fn has_unreportable_tasks(&self) -> bool {
+        let is_impaired = |fault: &Fault| fault.kind == FaultKind::Impaired;
+        !self.layout.has_probes && self.active().any(is_impaired)
+    }
+
     /// The machines that an operator would have to look at.
     pub fn faulty_hosts(&self) -> BTreeSet<&str> {
         let mut hosts = BTreeSet::new();
@@ -248,6 +256,7 @@ impl Situation<'_> {
             } => self
                 .has_quorum(replicas, *replica_count)
                 .then_some(ELECTION),
+            Request::Deployment if self.has_unreportable_tasks() => None,
             Request::Deployment => self.failover_time(),
             Request::Builtin { host } => {
                 let mut running = managers.iter().filter(|other| self.manager_runs(other));
