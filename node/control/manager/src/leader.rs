@@ -28,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use unfit_workers::must_lose_lease;
+use worker_protocol::floating_ip::newest_generation;
 use worker_protocol::report::WorkerReports;
 use worker_protocol::{Call, HeartbeatCall, RegisterCall, Reply};
 
@@ -387,8 +388,9 @@ impl LeaderState {
 
     fn heartbeat_reply(&self, call: &HeartbeatCall, version: u64, lease_ms: u64) -> Reply {
         let probes = self.assessor.targets(call.worker);
+        let generation = newest_generation(self.cluster.fleet.enabled_floating_ips());
         self.context
-            .heartbeat_reply(call, version, lease_ms, probes)
+            .heartbeat_reply(call, version, lease_ms, probes, generation)
     }
 
     fn on_report(&mut self, mut reports: WorkerReports, answer: Answer) {

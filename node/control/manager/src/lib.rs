@@ -258,6 +258,7 @@ impl Context {
         assignments_version: u64,
         lease_ms: u64,
         probes: Option<Vec<ProbeTarget>>,
+        floating_ip_generation: u64,
     ) -> Reply {
         let pace = self.knobs.worker_heartbeat_interval();
         let is_usual = pace == self.knobs.worker_heartbeat;
@@ -270,6 +271,7 @@ impl Context {
             heartbeat_interval_ms: (!is_usual).then_some(heartbeat_interval_ms),
             managers: manager_addresses(&self.status.borrow()),
             probes,
+            floating_ip_generation,
         }
     }
 

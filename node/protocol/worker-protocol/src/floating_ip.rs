@@ -78,6 +78,11 @@ pub fn key_of_name(dns_name: &str) -> IpAddr {
     octets.into()
 }
 
+/// The highest [`FloatingIp::generation`] of `ips`; zero if there are none.
+pub fn newest_generation<'a>(ips: impl IntoIterator<Item = &'a FloatingIp>) -> u64 {
+    ips.into_iter().map(|ip| ip.generation).max().unwrap_or(0)
+}
+
 impl FloatingIp {
     pub fn new(address: IpAddr, hook: Option<String>) -> Self {
         FloatingIp {

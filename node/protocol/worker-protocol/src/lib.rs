@@ -203,6 +203,10 @@ pub enum Reply {
         /// The machines that the worker must probe. None: the cluster needs no probes.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         probes: Option<Vec<probe::ProbeTarget>>,
+        /// The newest generation among the floating IPs; zero without any. It tells a worker that
+        /// its records are stale, even if the larger response with the new ones cannot reach it.
+        #[serde(default, skip_serializing_if = "service::is_default")]
+        floating_ip_generation: u64,
     },
     /// The reports were applied.
     Acknowledged {

@@ -312,6 +312,7 @@ fn begin(
     tasks.spawn(Arc::clone(&probes).watch_disk(opening.disk.clone()));
     let host_paths = Arc::clone(&probes.host_paths);
     tasks.spawn(host_paths.watch(env.clone(), Arc::clone(&executor), known.clone()));
+    let floating_ip_generation = watch::Sender::new(0);
     let addresses = proxy.addresses(env, crate::floating_ip::Nat::of(&config));
     let floating_ips = addresses.map(|addresses| FloatingIps {
         public_address,
@@ -322,6 +323,7 @@ fn begin(
         catalog: known.clone(),
         local: healthy.clone(),
         last_heartbeat: last_heartbeat.subscribe(),
+        leader_generation: floating_ip_generation.subscribe(),
     });
     if let Some(floating_ips) = &floating_ips {
         tasks.spawn(floating_ips.clone().run());
@@ -428,6 +430,7 @@ fn begin(
         security: opening.security.clone(),
         catalog,
         last_heartbeat,
+        floating_ip_generation,
         probes,
     };
     let (ends, claim) = (gone.clone().drop_guard(), opening.claim);

@@ -23,6 +23,7 @@ pub(super) fn worker_reply(call: &worker_protocol::Call) -> worker_protocol::Rep
             heartbeat_interval_ms: None,
             managers: Vec::new(),
             probes: None,
+            floating_ip_generation: 0,
         },
         worker_protocol::Call::Report(reports) => worker_protocol::Reply::Acknowledged {
             incarnation: reports.incarnation,

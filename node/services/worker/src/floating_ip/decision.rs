@@ -1,9 +1,9 @@
 //! What a worker does about one floating IP. Pure.
 //!
-//! What it knows may be stale: it may have been cut off, or have just booted. So it claims the
-//! address outright only if it has just been chosen, or holds it and hears from the leader.
-//! Otherwise it probes first, and yields to whoever responds. That keeps the address up without
-//! managers, and keeps a former holder from stealing it.
+//! What it knows may be stale: it may have been cut off, receive only small packets, or have just
+//! booted. So it claims the address outright only if it has just been chosen, or holds it and the
+//! leader confirms its records. Otherwise it probes first, and yields to whoever responds. That
+//! keeps the address up without managers, and keeps a former holder from stealing it.
 
 use super::DRAIN_MAX;
 use base::types::WorkerId;
@@ -123,15 +123,16 @@ impl Decision {
         self.dns_target = Some(target);
     }
 
-    /// `heard` is when the leader last responded to this worker.
+    /// `confirmed` is when the leader last responded to this worker. None: the response showed
+    /// that the worker's records are stale.
     pub(super) fn step(
         &mut self,
         ip: &FloatingIp,
         own: WorkerId,
-        heard: Instant,
+        confirmed: Option<Instant>,
         now: Instant,
     ) -> Option<Action> {
-        let is_in_contact = now.since(heard) < self.scale.of(CONTACT_MAX);
+        let is_in_contact = confirmed.is_some_and(|at| now.since(at) < self.scale.of(CONTACT_MAX));
         if !is_in_contact {
             self.last_out_of_contact = now;
         }
@@ -331,7 +332,7 @@ mod tests {
 
     /// A step in contact with the leader, whose action leaves the address on the machine.
     fn step(decision: &mut Decision, ip: &FloatingIp, second: u64) -> Option<Action> {
-        let action = decision.step(ip, OWN, at(second), at(second))?;
+        let action = decision.step(ip, OWN, Some(at(second)), at(second))?;
         decision.done(ip, action, Ok(AddressStatus::Holding), at(second));
         Some(action)
     }
@@ -359,14 +360,17 @@ mod tests {
 
         (ip.holder, ip.generation, ip.phase) = (Some(WorkerId(2)), 8, Phase::Failover);
         for second in [1, 6] {
-            let action = decision.step(&ip, OWN, at(second), at(second));
+            let action = decision.step(&ip, OWN, Some(at(second)), at(second));
             assert_eq!(action, Some(Action::Keep));
             decision.done(&ip, Action::Keep, Ok(AddressStatus::Ready), at(second));
-            assert_eq!(decision.step(&ip, OWN, at(second), at(second + 1)), None);
+            assert_eq!(
+                decision.step(&ip, OWN, Some(at(second)), at(second + 1)),
+                None
+            );
         }
 
         ip.phase = Phase::Active;
-        assert_eq!(decision.step(&ip, OWN, at(8), at(8)), Some(Release));
+        assert_eq!(decision.step(&ip, OWN, Some(at(8)), at(8)), Some(Release));
     }
 
     #[test]
@@ -387,7 +391,10 @@ mod tests {
         let (mut decision, mut ip) = (new_decision(None), granted(Phase::Active, None));
         step(&mut decision, &ip, 0);
         assert_eq!(step(&mut decision, &ip, 5), Some(Claim));
-        assert_eq!(decision.step(&ip, OWN, at(5), at(10)), Some(RenewIfFree));
+        assert_eq!(
+            decision.step(&ip, OWN, Some(at(5)), at(10)),
+            Some(RenewIfFree)
+        );
         (ip.holder, ip.generation, ip.phase) = (Some(WorkerId(2)), 8, Phase::Handover);
         assert_eq!(step(&mut decision, &ip, 11), Some(Pause));
         assert_eq!(step(&mut decision, &ip, 12), None);
@@ -397,12 +404,24 @@ mod tests {
     }
 
     #[test]
+    fn a_holder_with_stale_records_announces_nothing() {
+        let mut decision = new_decision(None);
+        let ip = granted(Phase::Active, None);
+        step(&mut decision, &ip, 0);
+        assert_eq!(step(&mut decision, &ip, 5), Some(Claim));
+
+        assert_eq!(decision.step(&ip, OWN, None, at(10)), Some(RenewIfFree));
+        decision.done(&ip, RenewIfFree, Ok(AddressStatus::InUse), at(10));
+        assert_eq!(decision.step(&ip, OWN, None, at(11)), Some(ClaimIfFree));
+    }
+
+    #[test]
     fn a_worker_that_restarts_during_a_handover_completes_it() {
         let mut decision = new_decision(Some(7));
         let ip = granted(Phase::Handover, None);
         assert_eq!(step(&mut decision, &ip, 0), None);
         for second in 1..10 {
-            let action = decision.step(&ip, OWN, at(second), at(second));
+            let action = decision.step(&ip, OWN, Some(at(second)), at(second));
             assert_eq!(action, Some(ClaimIfFree), "its record may be stale");
             decision.done(&ip, ClaimIfFree, Ok(AddressStatus::InUse), at(second));
         }

@@ -18,7 +18,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
-use worker_protocol::floating_ip::{AddressStatus, FloatingIp, FloatingIpPhase};
+use worker_protocol::floating_ip::{AddressStatus, FloatingIp, FloatingIpPhase, newest_generation};
 
 /// The kernel removes an address that is not renewed for this time. So it outlasts a restart of the
 /// worker, but disappears soon after a dead worker has been marked down and replaced.
@@ -100,6 +100,8 @@ pub(crate) struct FloatingIps {
     pub(crate) catalog: watch::Receiver<Catalog>,
     pub(crate) local: watch::Receiver<Local>,
     pub(crate) last_heartbeat: watch::Receiver<Instant>,
+    /// The newest generation among the addresses that the leader has.
+    pub(crate) leader_generation: watch::Receiver<u64>,
     /// The last known [`Addresses::own_address`] of the first floating IP, for probes. It stays if
     /// that interface goes down.
     pub(crate) public_address: watch::Sender<Option<IpAddr>>,
@@ -201,7 +203,8 @@ impl FloatingIps {
                 return ip.address;
             };
             ip = newest;
-            let (heard, now) = (*self.last_heartbeat.borrow(), self.clock.now());
+            let confirmed = self.last_confirmation();
+            let now = self.clock.now();
             if checked.is_ok() {
                 self.note_public_address(&ip);
             }
@@ -218,7 +221,7 @@ impl FloatingIps {
                 lock(verified).clone()
             };
             decision.checked(checked.and(verified), now);
-            if let Some(action) = decision.step(&ip, own, heard, now) {
+            if let Some(action) = decision.step(&ip, own, confirmed, now) {
                 let result = self.carry_out(&ip, action).await;
                 let is_leaving = matches!(action, Action::Pause | Action::Drain);
                 self.set_moving(&ip, is_leaving && result != Ok(AddressStatus::Ready));
@@ -235,6 +238,13 @@ impl FloatingIps {
                 () = self.clock.sleep_until(decision.next_step(self.clock.now())) => {}
             }
         }
+    }
+
+    /// When the leader last responded. None: it has made a choice that this worker does not know.
+    fn last_confirmation(&self) -> Option<Instant> {
+        let known = newest_generation(&self.catalog.borrow().floating_ips);
+        let is_current = known >= *self.leader_generation.borrow();
+        is_current.then(|| *self.last_heartbeat.borrow())
     }
 
     fn note_public_address(&self, ip: &FloatingIp) {

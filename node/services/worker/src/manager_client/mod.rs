@@ -154,6 +154,8 @@ pub(crate) struct ManagerClient {
     pub(crate) catalog: watch::Sender<Catalog>,
     /// When managers last responded to a heartbeat.
     pub(crate) last_heartbeat: watch::Sender<Instant>,
+    /// The newest generation among the floating IPs, according to that response.
+    pub(crate) floating_ip_generation: watch::Sender<u64>,
     pub(crate) probes: Arc<crate::probes::Probes>,
     pub(crate) rng: Mutex<ChaCha8Rng>,
     pub(crate) pulls: watch::Sender<crate::manager_client::pulls::Wanted>,
@@ -409,9 +411,12 @@ impl ManagerClient {
                 heartbeat_interval_ms,
                 managers,
                 probes,
+                floating_ip_generation,
             } => {
                 registered.announce_version(assignments_version);
                 self.probes.follow(probes.as_deref());
+                self.floating_ip_generation
+                    .send_replace(floating_ip_generation);
                 self.last_heartbeat.send_replace(self.clock.now());
                 *lock(&self.heartbeat_interval) = heartbeat_interval_ms.map(Duration::from_millis);
                 let answered = Input::HeartbeatAnswered {

@@ -130,6 +130,7 @@ impl Script {
                     heartbeat_interval_ms: self.heartbeat_interval_ms,
                     managers: Vec::new(),
                     probes: None,
+                    floating_ip_generation: 0,
                 })
             }
             Call::Report(batch) => {
