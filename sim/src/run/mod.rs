@@ -73,21 +73,10 @@ pub fn run(plan: Plan, keep: Option<Level>) -> Report {
     run_monitored(plan, keep, None)
 }
 
-/// Nodes use P-384 for the key exchange of TLS, as rustls prefers. That would take a fifth of a
-/// sweep's CPU time, and the choice of a curve changes nothing that a run could check.
-fn install_cheap_key_exchange() {
-    let mut provider = tls::crypto_provider();
-    provider
-        .kx_groups
-        .retain(|group| group.name() == rustls::NamedGroup::X25519);
-    // An error means that an earlier run has installed it.
-    drop(provider.install_default());
-}
-
 /// The same as [`run`], with a monitor that reads the nodes' metrics. Its requests change the
 /// schedule, so the same seed gives a different run than without it.
 pub fn run_monitored(plan: Plan, keep: Option<Level>, monitor: Option<Monitor>) -> Report {
-    install_cheap_key_exchange();
+    crate::env::crypto::install();
     let seed = plan.seed;
     let polls = crate::oracle::polls::count();
     crate::run::branch::schedule(&plan.branches);

@@ -8,7 +8,9 @@ use crate::name::{Identity, Subject};
 use base::types::ClusterId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
+use rustls::SignatureScheme;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnchor, UnixTime};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use webpki::{EndEntityCert, KeyUsage};
@@ -277,7 +279,7 @@ fn verify_chain<'a>(
         Usage::Client => KeyUsage::client_auth(),
     };
     let time = UnixTime::since_unix_epoch(Duration::from_millis(moment));
-    let algorithms = &[webpki::ring::ECDSA_P256_SHA256];
+    let algorithms = &[signature_algorithm()];
     end.verify_for_usage(algorithms, &anchors, others, time, usage, None, None)
         .map_err(|error| match error {
             webpki::Error::UnknownIssuer => Rejection::UnknownCa,
@@ -289,4 +291,17 @@ fn verify_chain<'a>(
         peer.check_time(now_ms)?;
     }
     Ok(peer)
+}
+
+/// ECDSA with P-256 and SHA-256, as the process's TLS provider implements it, if one is installed.
+fn signature_algorithm() -> &'static dyn SignatureVerificationAlgorithm {
+    let installed = CryptoProvider::get_default().and_then(|provider| {
+        let mapping = provider.signature_verification_algorithms.mapping;
+        let (_, algorithms) = mapping
+            .iter()
+            .find(|(scheme, _)| *scheme == SignatureScheme::ECDSA_NISTP256_SHA256)?;
+        // The first one has the curve of the scheme's name, as TLS 1.3 requires.
+        algorithms.first().copied()
+    });
+    installed.unwrap_or(webpki::ring::ECDSA_P256_SHA256)
 }
