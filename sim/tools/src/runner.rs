@@ -37,8 +37,8 @@ const VIRTUAL_PER_S_WITH_STREAMS: f64 = 3.0;
 /// How many times more CPU time a run may take in this build than in the optimized one.
 const SLOWDOWN: u32 = if cfg!(unoptimized) { 20 } else { 1 };
 /// The limit in real time, as a multiple of the limit of CPU time. It ends runs that wait
-/// forever, which need no CPU time.
-const REAL_PER_CPU: u32 = 5;
+/// forever, which need no CPU time. CI's sweep gets almost none for minutes, while the tests run.
+const REAL_PER_CPU: u32 = 15;
 
 /// Stack size of a run's thread, as large as a main thread's.
 const STACK_BYTES: usize = 8 << 20;
