@@ -249,8 +249,9 @@ impl Model<'_> {
                 Refused
             }
             _ if self.grants.has_all() => Allowed,
-            // Only an admin may have a kernel mount a block image.
+            // Only an admin may have a kernel mount a block image, or patch a volume in place.
             (_, Id::StartImport) if !self.request.body["image_bytes"].is_null() => Refused,
+            (_, Id::StartImport) if self.request.body["patch"] == true => Refused,
             _ => self
                 .everywhere(role)
                 .max(self.limited_role(role))
