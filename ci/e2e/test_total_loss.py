@@ -323,3 +323,21 @@ def test_an_image_that_was_uploaded_after_the_backup_comes_back(new_cluster):
     cluster["m1"].wipe()
     assert "FAILED" not in cluster["m1"].boot(RESTORE)
     cluster.cli("service exec s-app -- sleep 0", seconds=60)
+
+
+def test_a_point_after_a_key_rotation_comes_back(new_cluster, spare):
+    cluster = new_cluster(size=1)
+    shop = Shop(cluster)
+    shop.apply()
+    schedule(cluster)
+    backups = set(Path("backups").rglob("*.backup"))
+
+    cluster.cli("cluster rotate-keys", seconds=60)
+    shop.apply(version=2, token="changed")
+    until("a backup has the new key", lambda: set(Path("backups").rglob("*.backup")) - backups, 60)
+    shop.apply(version=3, token="changed again")
+    cluster.cli("stack backup shop")
+
+    cluster["m1"].wipe()
+    assert "FAILED" not in cluster["m1"].boot(RESTORE)
+    assert shop.run("echo $VERSION; cat /run/secrets/token").split() == ["3", "changed", "again"]

@@ -63,10 +63,10 @@ impl ClusterState {
             self.emit("backup.key", "recovery key changed".to_owned(), at);
         }
 
-        // The storage learns of a recovery key only from a backup, so the next one must not wait.
-        let previous = self.backup.storage_key.replace(key);
-        let is_new = previous.is_none_or(|previous| previous.recovery_key != key.recovery_key);
-        if is_new && self.backup_status.schedule.is_some() {
+        // A restored cluster has only the keys in its backup, and needs this one for the restore
+        // points that follow. So the next backup must not wait.
+        self.backup.storage_key = Some(key);
+        if self.backup_status.schedule.is_some() {
             self.backup_status_mut().is_requested = true;
         }
 

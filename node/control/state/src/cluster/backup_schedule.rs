@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_storage_key_requests_a_run_and_a_concurrent_one_is_refused() {
+    fn each_storage_key_requests_a_run_and_a_concurrent_one_is_refused() {
         let mut cluster = hourly();
         let run = start(&mut cluster, 2, 0);
         end(&mut cluster, run, None, 0);
@@ -387,10 +387,11 @@ mod tests {
         let data_key = DataKey::from_plaintext(&[1; 32]).unwrap();
         let context = SealContext::PreviousKey { id: 0 };
         let mut rng = rt::Rngs::from_seed([1; 32]).stream("test");
-        let mut add = |id| BackupChange::AddStorageKey {
+        let recovery_key = KeyPair::from_private(&[2; 32]).public();
+        let mut add = |id, previous_id| BackupChange::AddStorageKey {
             key: StorageKeyInfo {
                 id,
-                recovery_key: KeyPair::from_private(&[2; 32]).public(),
+                recovery_key,
                 data_key: 0,
             },
             keys: Version {
@@ -398,13 +399,18 @@ mod tests {
                 bytes: 0,
                 sealed: data_key.seal(&[], context, &mut rng),
             },
-            previous_id: 0,
-            previous_recovery_key: None,
+            previous_id,
+            previous_recovery_key: (previous_id != 0).then_some(recovery_key),
         };
-        assert!(apply(&mut cluster, add(7)));
-        assert!(!apply(&mut cluster, add(9)));
+        assert!(apply(&mut cluster, add(7, 0)));
+        assert!(!apply(&mut cluster, add(9, 0)));
 
         assert_eq!(cluster.backup.storage_key_id(), 7);
+        assert_eq!(cluster.backup_status.due_in_ms(0), Some(0));
+
+        let run = start(&mut cluster, 2, 0);
+        end(&mut cluster, run, None, 0);
+        assert!(apply(&mut cluster, add(9, 7)));
         assert_eq!(cluster.backup_status.due_in_ms(0), Some(0));
     }
 
