@@ -4,9 +4,11 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, KeyInit, Mac};
+use ring::pbkdf2;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256, Sha512};
 use std::fmt;
+use std::num::NonZeroU32;
 
 /// Number of rounds. Kafka's minimum: it slows down guessing, and nobody guesses random passwords
 /// of 128 bits.
@@ -73,10 +75,15 @@ impl ScramHash {
     }
 
     fn stretch(self, password: &[u8], salt: &[u8], iterations: u32) -> Vec<u8> {
-        match self {
-            ScramHash::Sha256 => pbkdf2(&keyed::<Hmac<Sha256>>(password), salt, iterations),
-            ScramHash::Sha512 => pbkdf2(&keyed::<Hmac<Sha512>>(password), salt, iterations),
-        }
+        let (algorithm, key_bytes) = match self {
+            ScramHash::Sha256 => (pbkdf2::PBKDF2_HMAC_SHA256, Sha256::output_size()),
+            ScramHash::Sha512 => (pbkdf2::PBKDF2_HMAC_SHA512, Sha512::output_size()),
+        };
+        let iterations = NonZeroU32::new(iterations).unwrap_or(NonZeroU32::MIN);
+
+        let mut key = vec![0; key_bytes];
+        pbkdf2::derive(algorithm, iterations, salt, password, &mut key);
+        key
     }
 }
 
@@ -86,18 +93,6 @@ fn keyed<M: KeyInit>(key: &[u8]) -> M {
 
 fn sign(mac: impl Mac, message: &[u8]) -> Vec<u8> {
     mac.chain_update(message).finalize().into_bytes().to_vec()
-}
-
-/// The first block of PBKDF2.
-fn pbkdf2(mac: &(impl Mac + Clone), salt: &[u8], iterations: u32) -> Vec<u8> {
-    let round = |message: &[u8]| mac.clone().chain_update(message).finalize().into_bytes();
-    let mut last = round(&[salt, &1_u32.to_be_bytes()].concat());
-    let mut sum = last.to_vec();
-    for _ in 1..iterations {
-        last = round(&last);
-        xor(&mut sum, &last);
-    }
-    sum
 }
 
 fn xor(bytes: &mut [u8], others: &[u8]) {
