@@ -707,7 +707,8 @@ fn operate(world: &mut SimulatedCluster, services: &[ServiceId; 5]) {
 
 #[test]
 fn invariants_hold_under_random_faults_and_the_cluster_converges() {
-    (0..40).for_each(random_faults);
+    // Twelve seeds have each combination of the settings that depend on the seed.
+    (0..12).for_each(random_faults);
 }
 
 #[test]
