@@ -330,11 +330,11 @@ def test_a_point_after_a_key_rotation_comes_back(new_cluster, spare):
     shop = Shop(cluster)
     shop.apply()
     schedule(cluster)
-    backups = set(Path("backups").rglob("*.backup"))
+    backups = set(Path("backups").glob("*.backup.enc"))
 
     cluster.cli("cluster rotate-keys", seconds=60)
     shop.apply(version=2, token="changed")
-    until("a backup has the new key", lambda: set(Path("backups").rglob("*.backup")) - backups, 60)
+    until("a backup has the new key", lambda: set(Path("backups").glob("*.backup.enc")) - backups, 60)
     shop.apply(version=3, token="changed again")
     cluster.cli("stack backup shop")
 
