@@ -134,7 +134,8 @@ DATABASES = {
         client="sqlite3 -bail -cmd '.timeout 60000' /data/db",
         fill="insert into accounts select value, 0, hex(randomblob(250)) from generate_series(1, 20000);"
              f" pragma journal_mode = {mode};",
-        checkpoint="pragma wal_checkpoint;",
+        # SQLite's locks are not fair. Without a pause, a load that lags would starve other clients.
+        checkpoint="pragma wal_checkpoint;\n.system sleep 0.3",
         integrity="pragma integrity_check;",
         intact="ok") for mode in ["delete", "wal"]},
 }
