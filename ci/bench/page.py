@@ -51,8 +51,8 @@ def table(name, result):
     for row, ours, theirs in measured(name, result):
         cells = [row.label, figure(ours)]
         if peer:
-            cells += [figure(theirs), f"{ours / theirs:.2f}", row.aim]
-            if is_missed(row, ours / theirs):
+            cells += [figure(theirs), f"{ours / theirs:.2f}", f"ours ≤ {row.at_most}" if row.at_most else row.aim]
+            if is_missed(row, ours / theirs) or ours > (row.at_most or math.inf):
                 cells[-1] += f" **missed** ({limits.setdefault(row.limit, len(limits) + 1)})"
         lines.append(f"|{'|'.join(cells)}|")
     notes = [wrap(f"{number}. Limit: {limit}.", "   ") for limit, number in limits.items()]

@@ -6,8 +6,9 @@ from typing import NamedTuple
 class Row(NamedTuple):
     """`what` is a glob for the script's name of the measurement; by default it is the label.
 
-    `aim` bounds our figure divided by that of `peer`, by default the subject's. `limit` is shown
-    while the aim is missed. Name one only from a profile, or say that it is not from one.
+    `aim` bounds our figure divided by that of `peer`, by default the subject's. `at_most` is an aim
+    for our figure itself. `limit` is shown while the aim is missed. Name one only from a profile, or
+    say that it is not from one.
     """
 
     label: str
@@ -15,6 +16,7 @@ class Row(NamedTuple):
     aim: str = ""
     limit: str = "not profiled"
     peer: str = ""
+    at_most: float | None = None
 
 
 class Subject(NamedTuple):
@@ -63,6 +65,18 @@ SUBJECTS = {
         Row("CPU µs per request", "http: CPU time, µs", "≤ 1", ROUTE),
         Row("CPU µs without keep-alive", "http-new: CPU time, µs", "≤ 1"),
     ]),
+    "backups": Subject("Restore points, beside restic", "restic", "backups", [
+        Row("First backup, s", aim="≤ 1"),
+        Row("Its memory, MiB"),
+        Row("Unchanged, kB", at_most=100),
+        Row("Unchanged, s", at_most=1),
+        Row("Full restore, s", aim="≤ 1"),
+        Row("First point at 10 tps, MB"),
+        Row("Third point, MB", aim="≤ 0.25"),
+        Row("pgbench with one point a minute, beside none", "pgbench with one point, tps", "≥ 0.9", peer="no point"),
+        Row("Undo of a migration, replicated, s", "Undo, replicated, s", at_most=30),
+        Row("The same, local, s", "Undo, local, s", at_most=30),
+    ], "", "--megabytes 200 --scale 5 --seconds 10 --rounds 1"),
     "etcd": Subject("Beside etcd", "etcd", "etcd load floor ranges batches failover", [
         Row("Puts/s, 1 client", "put, 1 client: calls a second"),
         *puts_and_gets(""),
