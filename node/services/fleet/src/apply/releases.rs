@@ -16,6 +16,7 @@ use service::release::{ReleaseFailure, ReleaseInfo, ReleaseService, ReleaseStatu
 use service::spec::RestartCondition;
 use service::status::Phase;
 use service::{Desired, Spec, State};
+use std::collections::BTreeSet;
 
 /// Longer reasons are cut. They contain the messages of workers.
 const REASON_CHARS_MAX: usize = 1_000;
@@ -265,6 +266,7 @@ impl Fleet {
         let mut removals = progress.map(|it| it.removals.clone()).unwrap_or_default();
         let removed = self.remove_obstacles(stack, &spec, &mut removals, at);
         self.stack_mut(stack).diverged.extend(removed);
+        self.share_volumes_with(stack, &spec, at);
 
         if let Err(refused) = self.put_service(&spec, PutCondition::None, at) {
             let reason = format!("{name} was refused: {}", refused.message);
@@ -277,6 +279,56 @@ impl Fleet {
         self.stack_mut(stack).diverged.insert(name.to_owned());
         self.update_progress(stack, at, |progress| progress.removals = removals);
         self.watch(stack, name, at);
+    }
+
+    /// Restarts the present version of each pending service that has to itself a volume which `new`
+    /// shares. That service may wait for `new`, as an application does for its first migration.
+    fn share_volumes_with(&mut self, stack: &str, new: &Spec, at: EntryContext) {
+        let is_wanted = |volume: &str| {
+            new.volumes
+                .iter()
+                .any(|it| it.shared && it.volume == volume)
+        };
+        let progress = self.stacks.get(stack).and_then(|it| it.progress.as_ref());
+        let pending = progress.map(|it| it.pending.clone()).unwrap_or_default();
+
+        for name in pending.into_iter().filter(|name| *name != new.name) {
+            let Some(holder) = self.stack_service(stack, &name) else {
+                continue;
+            };
+            let mut sharing = Spec::clone(&holder.current.spec);
+            for mount in &mut sharing.volumes {
+                mount.shared |= is_wanted(&mount.volume);
+            }
+
+            // A job that was written again would also run again.
+            let is_job = self.as_released(holder).is_job || has_completed(self, holder);
+            let is_blocking = !is_job && sharing != *holder.current.spec;
+            if is_blocking
+                && self.waits_for(stack, &name, &new.name)
+                && self.put_service(&sharing, PutCondition::None, at).is_ok()
+            {
+                self.stack_mut(stack).diverged.insert(name);
+            }
+        }
+    }
+
+    /// Whether the release writes the service `name` only after `needed` works.
+    fn waits_for(&self, stack: &str, name: &str, needed: &str) -> bool {
+        let mut seen = BTreeSet::new();
+        let mut open = vec![name];
+        while let Some(name) = open.pop() {
+            let links = self
+                .target_of(stack, name)
+                .into_iter()
+                .flat_map(|it| &it.dependencies);
+            open.extend(
+                links
+                    .map(|link| link.service.as_str())
+                    .filter(|it| seen.insert(*it)),
+            );
+        }
+        seen.contains(needed)
     }
 
     /// Removes those of `removals` that `new` cannot run beside. Returns their names.
@@ -356,9 +408,13 @@ impl Fleet {
             let running = self.stack_service(stack, name);
             running.is_some_and(|running| {
                 let is_server = earlier.is_some_and(|earlier| !earlier.is_job);
-                requested(name).is_some_and(|it| it.is_job)
+                let is_job = requested(name).is_some_and(|it| it.is_job)
                     || earlier.is_some_and(|it| it.is_job)
-                    || !is_server && has_completed(self, running)
+                    || !is_server && has_completed(self, running);
+
+                let version = running.current.template_version;
+                let mut tasks = self.view.tasks.of_service(running.id);
+                is_job && tasks.any(|task| task.version == version && task.worker.is_some())
             })
         };
         let jobs = Vec::from_iter(record.diverged.iter().filter(is_job).cloned());

@@ -170,6 +170,25 @@ impl TestFleet {
 }
 
 #[test]
+fn the_first_migration_gets_the_volume_of_the_application_that_waits_for_it() {
+    for (migration, status, images) in [
+        ("complete", ReleaseStatus::Succeeded, "web:2"),
+        ("fail", ReleaseStatus::Failed, "web:1"),
+    ] {
+        let mut test = TestFleet::shop();
+        test.release(vec![database("web", 1, "serve")]);
+
+        let mut services = application(2, migration).split_off(1);
+        for service in &mut services {
+            service.spec = with_volume(service.spec.clone(), "shop-data");
+            service.spec.volumes[0].shared = true;
+        }
+        assert_eq!(test.release(services).status, status);
+        assert_eq!(test.images(), images);
+    }
+}
+
+#[test]
 fn a_failed_migration_returns_the_stack_to_the_previous_release() {
     let mut test = TestFleet::shop();
     assert_eq!(test.release(application(1, "complete")).failure, None);
