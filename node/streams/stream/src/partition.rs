@@ -326,6 +326,19 @@ impl Partition {
         Some((found.unwrap_or(epoch), end))
     }
 
+    /// The offset before which this partition and `other` have the same records. One may descend
+    /// from an earlier state of the other, as after a restore. No epoch is used twice for a name,
+    /// so this is the truncation detection of Kafka's KIP-101.
+    pub fn common_end(&self, other: &Partition) -> i64 {
+        let ends = self.epochs.iter().filter_map(|start| {
+            other.epochs.iter().find(|it| it.epoch == start.epoch)?;
+            let (_, own_end) = self.end_of_epoch(start.epoch)?;
+            let (_, other_end) = other.end_of_epoch(start.epoch)?;
+            Some(own_end.min(other_end))
+        });
+        ends.max().unwrap_or(0)
+    }
+
     /// The epoch in which the record at `offset` was written.
     pub fn epoch_at(&self, offset: i64) -> i32 {
         let after = self.epochs.partition_point(|start| start.offset <= offset);
@@ -690,6 +703,28 @@ mod tests {
         assert_eq!(append(&mut partition, from_producer(0, 1, 1)), appended(2));
         let old = append(&mut partition, from_producer(0, i32::MAX - 4, 2));
         assert_eq!(old, Outcome::Duplicate { base_offset: None });
+    }
+
+    #[test]
+    fn two_histories_have_in_common_what_precedes_their_fork() {
+        let mut earlier = Partition::default();
+        lead(&mut earlier, 1);
+        append(&mut earlier, plain(10));
+
+        let mut abandoned = earlier.clone();
+        append(&mut abandoned, plain(5));
+        lead(&mut abandoned, 2);
+        append(&mut abandoned, plain(5));
+
+        let mut restored = earlier.clone();
+        lead(&mut restored, 3);
+        append(&mut restored, plain(30));
+
+        assert_eq!(abandoned.common_end(&restored), 10);
+        assert_eq!(restored.common_end(&abandoned), 10);
+        assert_eq!(earlier.common_end(&abandoned), 10);
+        assert_eq!(restored.common_end(&restored), 40);
+        assert_eq!(restored.common_end(&Partition::default()), 0);
     }
 
     #[test]
