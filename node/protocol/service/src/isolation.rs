@@ -7,7 +7,7 @@
 use crate::check::{NAME_LEN_MAX, PER_REPLICA_NAME_LEN_MAX};
 use crate::release::ReleaseService;
 use crate::spec::{OnFailure, Standby, volume_slot};
-use crate::volume_names::with_hash;
+use crate::volume_names::{HASH_SUFFIX_LEN, with_hash};
 use crate::{Spec, networks};
 use std::collections::BTreeMap;
 
@@ -193,8 +193,15 @@ impl Spec {
     }
 }
 
+/// What the names of all volumes of the stack `copy` begin with, also those that were shortened.
+pub fn volume_prefix(copy: &str) -> String {
+    let mut prefix = format!("{copy}-");
+    prefix.truncate(prefix.floor_char_boundary(PER_REPLICA_NAME_LEN_MAX - HASH_SUFFIX_LEN));
+    prefix
+}
+
 /// A copy gets no traffic, so a ramp would never end. Nobody resumes its rollouts, or needs its
-/// backups and alerts.
+/// backups and alerts. Its reservations might not fit beside those of the original.
 fn remove_production_policies(spec: &mut Spec) {
     spec.update.canary_percent.clear();
     spec.update.ramp = None;
@@ -202,6 +209,7 @@ fn remove_production_policies(spec: &mut Spec) {
     spec.update.on_failure = OnFailure::Rollback;
     spec.backup = None;
     spec.slo = None;
+    spec.resources.reservations = Default::default();
     spec.standby = Standby::Cold;
 }
 
@@ -274,6 +282,16 @@ mod tests {
             ["shop-trial-token", "shop-trial--registry"]
         );
         assert_eq!(spec.secrets[0].target, "shop-token");
+    }
+
+    #[test]
+    fn the_volumes_of_a_copy_with_a_long_name_have_its_prefix() {
+        let isolation = Isolation {
+            source: "my-long-project-name-of-a-team",
+            copy: "my-long-project-name-of-a-team-trial",
+        };
+        let volume = isolation.volume("my-long-project-name-of-a-team-uploads");
+        assert!(volume.starts_with(&volume_prefix(isolation.copy)));
     }
 
     #[test]

@@ -111,7 +111,7 @@ impl Fleet {
             return Ok(());
         };
 
-        let prefix = format!("{stack}-");
+        let prefix = service::isolation::volume_prefix(stack);
         let is_foreign = |owner: &Option<String>| owner.as_deref() != Some(stack);
         let has_foreign_volume = spec.volumes.iter().any(|mount| {
             let mut volumes = self.view.volumes.values();
