@@ -276,9 +276,9 @@ kinds! {
     PointOverdue "point_overdue": Warning Services "BackupOverdue",
         ["stack has no recent restore point", "stacks have no recent restore point"],
         "fix the cause; see: seaworthy stack points NAME";
-    /// A restore has written a part of the stack's data, and fails or was aborted.
-    RestoreBlocked "restore_blocked": Warning Services "Degraded",
-        ["stack is partly restored", "stacks are partly restored"],
+    /// A restore keeps the stack stopped: it takes long, fails, or was aborted while it wrote.
+    RestoreBlocked "restore_blocked": Failure Services "Degraded",
+        ["stack is down for a restore", "stacks are down for a restore"],
         "fix the cause, or restore another point; see: seaworthy stack history NAME";
     /// The stack holds nearly all of its share of a cluster-wide limit, or more.
     ShareFull "share_full": Warning Services "Degraded",

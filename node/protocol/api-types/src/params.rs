@@ -458,6 +458,9 @@ params! {
     /// machine is dead: otherwise they run twice.
     FORCE: bool = Query "force";
 
+    /// Rely on no earlier restore point: store all again that the storage may have lost.
+    FULL: bool = Query "full";
+
     /// Accept the loss of the records whose only replicas are on removed managers.
     LOSE_RECORDS: bool = Query "lose_records";
     /// The response must include every change committed so far. This needs a quorum.

@@ -70,6 +70,16 @@ pub enum Error {
     Closed(#[from] rt::io_thread::Closed),
 }
 
+impl Error {
+    /// Whether stored data is corrupt or missing, so that no retry will succeed.
+    pub fn is_corruption(&self) -> bool {
+        matches!(
+            self,
+            Error::Corrupt { .. } | Error::Storage(rt::storage::Error::NotFound(_))
+        )
+    }
+}
+
 impl From<rt::storage::Error> for Error {
     fn from(error: rt::storage::Error) -> Self {
         match error {

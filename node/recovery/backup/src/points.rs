@@ -65,7 +65,8 @@ pub struct Part {
 }
 
 impl Point {
-    pub(crate) fn parts(&self) -> impl Iterator<Item = &StoredLayer> {
+    /// Its definition and its keys.
+    pub fn parts(&self) -> impl Iterator<Item = &StoredLayer> {
         let parts = self.definition.iter().chain(&self.keys);
         parts.map(|part| &part.stored)
     }

@@ -28,6 +28,13 @@ pub fn former_locations<'a>(location: &'a str, lineage: &[ClusterId]) -> Vec<&'a
     std::iter::successors(parent(&location), parent).collect()
 }
 
+/// The same for a reader that does not know the lineage yet, and checks it later.
+pub fn possible_former_locations(location: &str) -> Vec<&str> {
+    let parts = location.split('/');
+    let ids = parts.filter_map(|part| u64::from_str_radix(part, 16).ok());
+    former_locations(location, &Vec::from_iter(ids.map(ClusterId)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -42,5 +49,9 @@ mod tests {
         assert_eq!(former(&[second, first]), [&parent, "s3://bucket"]);
         assert_eq!(former(&[second]), [&parent]);
         assert!(former(&[first]).is_empty());
+        assert_eq!(
+            possible_former_locations(&location),
+            former(&[second, first])
+        );
     }
 }

@@ -160,6 +160,7 @@ impl<'a> Setup<'a> {
         let loss = TotalLoss {
             remote: &self.connect_for_restore(record)?,
             repository: &source.repository,
+            former: &source.former,
             restored,
             progress: &|line| self.host.say(line),
         };
@@ -200,6 +201,7 @@ impl<'a> Setup<'a> {
         let loss = TotalLoss {
             remote: &remote,
             repository: &source.repository,
+            former: &source.former,
             restored,
             progress: &|line| self.host.say(line),
         };
@@ -214,10 +216,15 @@ impl<'a> Setup<'a> {
         }
         match Box::pin(take_over_schedule(&loss, plan, source)).await {
             Ok(releases) => failures.extend(releases),
-            Err(error) => failures.push(format!(
-                "the backup schedule, and the stacks that have changed since the backup: {}",
-                reason(&error)
-            )),
+            Err(error) => {
+                failures.push(format!("the backup schedule: {}", reason(&error)));
+                failures.extend(plan.waiting_stacks().map(|stack| {
+                    format!(
+                        "stack {stack} needs that schedule to get its release: do not start it, \
+                         and set no other schedule"
+                    )
+                }));
+            }
         }
 
         self.host.say(&format!("\n{}{AFTERWARDS}", restored.report));

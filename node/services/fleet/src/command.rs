@@ -371,6 +371,13 @@ impl Command {
         if let Command::ReleaseSubmit { submission } = self {
             return submission.origin == ReleaseOrigin::Rollback;
         }
+        // A restore would stop the tasks, and then be unable to write their data.
+        if let Command::StackRecovery { change, .. } = self {
+            return !matches!(
+                **change,
+                RecoveryChange::Submit { .. } | RecoveryChange::SubmitCopy { .. }
+            );
+        }
         // A rollback to an explicit version.
         if let Command::ServicePut { spec, .. } = self
             && let Some(service) = fleet.service(&spec.name)
@@ -394,7 +401,6 @@ impl Command {
                 | Command::RampVerdict { .. }
                 | Command::ReleaseStep { .. }
                 | Command::StackRemove { .. }
-                | Command::StackRecovery { .. }
                 | Command::QuotaSet { .. }
                 | Command::StackControl {
                     action: StackAction::Stop,

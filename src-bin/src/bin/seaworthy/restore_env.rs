@@ -66,6 +66,7 @@ pub(crate) async fn restore_for_init(
             is_stopped: fleet.is_stack_stopped(name),
             is_restoring: fleet.is_restoring(name),
             is_partly_restored: fleet.has_mixture(name),
+            is_copy: fleet.is_copy(name),
         };
         (name.clone(), known)
     });
@@ -74,6 +75,7 @@ pub(crate) async fn restore_for_init(
         backup: backup.manifest.object_name(),
         lost_cluster: created.from.cluster,
         new_cluster: created.cluster,
+        former_clusters: made.former.backup.former.iter().copied().collect(),
         index: created.from.index,
         ignores_later_points: false,
         stacks: stacks.collect(),

@@ -500,8 +500,9 @@ pub(crate) fn check_release(
     Ok(())
 }
 
-/// Checks the permissions for a new copy of a stack, which gets volumes also without any service.
-pub(crate) fn check_copy(
+/// Checks the permissions to restore `stack`, to copy it, or to create it as a copy. A restore
+/// point also has data that none of its services uses.
+pub(crate) fn check_whole_stack(
     call: &ApiRequest,
     cluster: &ClusterState,
     stack: &str,
@@ -512,8 +513,26 @@ pub(crate) fn check_copy(
 
     let caller = identify(cluster, call)?;
     let objects = StackAccess::new(&cluster.fleet, &caller);
-    objects.check_whole_stack(Kind::Service, stack)?;
-    objects.check_whole_stack(Kind::Volume, stack)
+    let mut kinds = [Kind::Service, Kind::Volume, Kind::Secret].into_iter();
+    kinds.try_for_each(|kind| objects.check_whole_stack(kind, stack))
+}
+
+/// Checks the permissions to create those of the volumes `names` in `stack` that do not exist.
+/// Another stack may have taken a name since a restore point had it.
+pub(crate) fn check_restored_volumes<'a>(
+    call: &ApiRequest,
+    cluster: &ClusterState,
+    stack: &str,
+    names: impl Iterator<Item = &'a String>,
+) -> Result<(), Error> {
+    if mode_for(call) != AuthMode::Required {
+        return Ok(());
+    }
+
+    let caller = identify(cluster, call)?;
+    let objects = StackAccess::new(&cluster.fleet, &caller);
+    let mut missing = names.filter(|name| !cluster.fleet.view.volumes.contains_key(*name));
+    missing.try_for_each(|name| objects.check_creation(Kind::Volume, name, &Some(stack.to_owned())))
 }
 
 /// Checks the permissions to create the secret `name` in `stack`, with the value of `original`.

@@ -25,7 +25,7 @@ pub(super) async fn restore(
     let source = call.required(&STACK);
     service::check::name("the name of the copy", name).map_err(invalid)?;
     let cluster = call.newest_cluster().await?;
-    access::check_copy(call, &cluster, name)?;
+    access::check_whole_stack(call, &cluster, name)?;
     cluster.fleet.check_new_copy(name).map_err(refusal_error)?;
 
     let handle = &call.api.handle;
@@ -52,6 +52,8 @@ pub(super) async fn restore(
         isolated.services.clone(),
         &new_secrets,
     )?;
+    let volumes = preview.volumes.iter().map(|shape| &shape.name);
+    access::check_restored_volumes(call, &cluster, name, volumes)?;
     let plan = plan::restore(&cluster.fleet, name, point.id, &isolated.services);
     check_dry_run(&cluster, &plan.submission, &new_secrets, now_ms)?;
 

@@ -8,12 +8,12 @@ use crate::server::request::{ApiRequest, invalid};
 use crate::services::check::check_writable;
 use api_types::conditions::{ConditionKind, HealthCondition};
 use api_types::header::WriteHeader;
-use api_types::params::STACK;
+use api_types::params::{FULL, STACK};
 use api_types::stacks::{NewSecret, PointsResponse, RestoreSubmitted, StackRestoreRequest};
 use base::error::{Code, Error};
 use base::feature_level;
 use base::records::EntryContext;
-use fleet::stack::recovery::RecoveryChange;
+use fleet::stack::recovery::{RecoveryChange, Restore};
 use fleet::stack::{Stack, Submission, plan};
 use fleet::{Command, Fleet};
 use manager::dry_run::refusal_error;
@@ -21,6 +21,9 @@ use manager_api::points::Preview;
 use service::release::{ReleaseService, ServiceChange};
 use service::restore::{PointInfo, PointReason, RestoreScope, RestoreStatus, key_prefix};
 use state::ClusterState;
+
+/// Health does not report a restore that ends within this time.
+const QUICK_RESTORE_MS: u64 = 60_000;
 
 pub(crate) async fn list(call: ApiRequest) -> Result<PointsResponse, Error> {
     let (cluster, fresh) = call.cluster().await?;
@@ -30,7 +33,8 @@ pub(crate) async fn list(call: ApiRequest) -> Result<PointsResponse, Error> {
 
 pub(crate) async fn take(call: ApiRequest) -> Result<WriteHeader, Error> {
     check_schedule(&*call.newest_cluster().await?)?;
-    commit(&call, RecoveryChange::RequestPoint).await
+    let is_full = call.flag(&FULL);
+    commit(&call, RecoveryChange::RequestPoint { is_full }).await
 }
 
 pub(crate) async fn abort(call: ApiRequest) -> Result<WriteHeader, Error> {
@@ -45,6 +49,7 @@ pub(crate) async fn restore(
     check_request(&stack, &body)?;
     let cluster = call.newest_cluster().await?;
     check_level(&call)?;
+    access::check_whole_stack(&call, &cluster, &stack)?;
 
     let points = visible_points(&call, &cluster).await?;
     let point = choose(&stack, cluster.fleet.stacks.get(&stack), &points, &body)?.clone();
@@ -111,21 +116,36 @@ pub(crate) fn conditions(cluster: &ClusterState, now_ms: u64) -> Vec<HealthCondi
             found.push(ConditionKind::PointOverdue.of(name, message));
         }
 
-        let restore = stack.recovery.restore.as_ref().map(|restore| &restore.info);
-        if let Some(restore) = restore.filter(|_| cluster.fleet.has_mixture(name))
-            && let Some(error) = &restore.error
-            && stack.copy.is_none()
-        {
-            let message = match restore.status {
-                RestoreStatus::Aborted => {
-                    format!("stack {name} is stopped, and only partly restored")
-                }
-                _ => format!("the restore of stack {name} does not get on: {error}"),
-            };
+        let restore = stack
+            .recovery
+            .restore
+            .as_ref()
+            .filter(|_| stack.copy.is_none());
+        if let Some(message) = restore.and_then(|restore| describe_outage(name, restore, now_ms)) {
             found.push(ConditionKind::RestoreBlocked.of(name, message));
         }
     }
     found
+}
+
+/// None unless `restore` keeps its stack down, and fails or takes long.
+fn describe_outage(stack: &str, restore: &Restore, now_ms: u64) -> Option<String> {
+    let info = &restore.info;
+    let down_ms = now_ms.saturating_sub(restore.submitted_ms);
+    match &info.error {
+        Some(_) if restore.has_mixture && info.status == RestoreStatus::Aborted => Some(format!(
+            "stack {stack} is stopped, and only partly restored"
+        )),
+        Some(error) if restore.has_mixture => Some(format!(
+            "the restore of stack {stack} does not get on: {error}"
+        )),
+        _ if info.status.has_ended() || down_ms < QUICK_RESTORE_MS => None,
+        _ => Some(format!(
+            "stack {stack} has been stopped for {}, and its restore is still {}",
+            rough(down_ms / 1_000),
+            info.status
+        )),
+    }
 }
 
 /// Names the command that restores a lost volume, if a restore point has it.
@@ -238,6 +258,8 @@ fn check_release(
     };
     let new_secrets = new_secrets(preview);
     check_permissions(call, cluster, &stack, services, &new_secrets)?;
+    let volumes = preview.volumes.iter().map(|shape| &shape.name);
+    access::check_restored_volumes(call, cluster, &stack, volumes)?;
     if !scope.includes_release() {
         return Ok(Vec::new());
     }
@@ -265,6 +287,7 @@ fn check_release(
         crate::services::check_on_manager(&service.spec, &call.api)?;
     }
     check_dry_run(&afterwards, &plan.submission, &new_secrets, now_ms)?;
+    plan::check_volume_workers(&afterwards.fleet, &plan.submission).map_err(refusal_error)?;
     Ok(plan.changes)
 }
 

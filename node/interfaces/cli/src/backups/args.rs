@@ -176,7 +176,7 @@ pub enum Backup {
         #[command(flatten)]
         place: StorageArgs,
     },
-    /// Download and verify a backup and its archived log; exit code 7 on corruption or a gap
+    /// Verify a backup, its archived log and the newest restore points; exit code 7 on a fault
     Verify {
         /// Name of the backup [default: the latest]
         name: Option<String>,

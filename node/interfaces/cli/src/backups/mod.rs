@@ -266,6 +266,7 @@ pub async fn run(
             topics,
         } => {
             let began = context.env.clock.now();
+            let is_newest = name.is_none();
             let selection = Selection {
                 name,
                 until: Until::default(),
@@ -273,7 +274,12 @@ pub async fn run(
             };
             let (repository, mut backup) =
                 fetch(selection, &place, without_secrets, &remote, context).await?;
-            let damaged_volumes = verify(&repository, &backup.manifest).await;
+            let mut damaged_volumes = verify(&repository, &backup.manifest).await;
+            if is_newest {
+                let verifying =
+                    backups::points::verify_newest(&repository, backup.manifest.cluster);
+                damaged_volumes.extend(Box::pin(verifying).await?);
+            }
             let fetch_time = context.env.clock.now().since(began);
             backup.cluster_entry = newest_entry(remote()?, &backup.manifest).await;
             return context

@@ -31,7 +31,7 @@ pub(super) async fn environment(
     }
     backups.sort_by_key(|backup: &Manifest| Reverse((backup.index, backup.time_ms)));
 
-    let hint = "`seaworthy backup ls` shows the volumes of each backup";
+    let hint = "see `seaworthy backup ls`; for the restore points of a stack, add --stack NAME";
     let found = newest_copy(&backups, volume).filter(|(_, stored)| stored.error.is_none());
     let Some((backup, stored)) = found else {
         let unknown = || Error::usage(format!("no backup has the volume {volume}"), hint);

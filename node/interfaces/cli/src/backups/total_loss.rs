@@ -51,6 +51,8 @@ pub struct FromBackup {
 /// The storage of a lost cluster, which the recovery key has opened.
 pub struct Source {
     pub repository: Repository,
+    /// The storages of the clusters from which the lost one was restored, newest first.
+    pub former: Vec<Repository>,
     pub location: String,
     /// The backup that the operator has chosen.
     pub backup: Option<String>,
@@ -78,6 +80,7 @@ pub(crate) async fn open(flags: FromBackup, context: &Context) -> Result<Source,
     let mut variables = context.variables.clone();
     variables.retain(|name, _| name.starts_with("AWS_") && !is_directory(&location));
     Ok(Source {
+        former: open_former(&location, &repository, &recovery_keys, context).await,
         repository,
         location,
         backup: flags.backup,
@@ -122,6 +125,9 @@ impl Source {
             return Ok(());
         }
 
+        let all = storages.clone();
+        storages.retain(|storage| all.iter().all(|it| !it.starts_with(&format!("{storage}/"))));
+
         let message = format!(
             "this cluster was restored before, and its successor has newer backups in {}",
             Vec::from_iter(storages).join(" and ")
@@ -163,6 +169,30 @@ async fn unlock(
     };
     let hint = "pass the output of `seaworthy backup key` with --recovery-key-file";
     Err(Error::usage(message, hint))
+}
+
+/// Ends before the first storage that cannot be opened.
+async fn open_former(
+    location: &str,
+    lost: &Repository,
+    recovery_keys: &[RecoveryKey],
+    context: &Context,
+) -> Vec<Repository> {
+    let mut former = Vec::new();
+    for location in successors::possible_former_locations(location) {
+        let Ok(storage) = context.storage(location, false) else {
+            break;
+        };
+        let repository = Repository::new(storage, lost.temp_parent.clone(), lost.env.clone());
+        repository.keys.add(lost.keys.all());
+
+        // A key that is missing shows when a backup is read.
+        for key in recovery_keys {
+            repository.unlock(key).await.ok();
+        }
+        former.push(repository);
+    }
+    former
 }
 
 fn confirm(context: &Context) -> Result<(), Error> {

@@ -65,6 +65,7 @@ pub(crate) async fn run(
     };
     let applied = match &mut specs[..] {
         [only] if run.stack.name.is_empty() => Box::pin(run.apply_service(only)).await,
+        specs if options.trial => Box::pin(run.apply_with_trial(specs)).await,
         specs => Box::pin(run.apply_stack(specs)).await,
     };
 
@@ -126,6 +127,22 @@ fn read(options: &ApplyStack, context: &Context) -> Result<(Stack, Vec<Spec>), E
 }
 
 impl Run<'_> {
+    /// A cancelled CI job must not leave a copy of the stack running.
+    async fn apply_with_trial(&mut self, specs: &mut [Spec]) -> Result<(), Error> {
+        let interrupted = self.context.interrupted();
+        tokio::select! {
+            biased; // A command that has ended was not interrupted.
+            applied = Box::pin(self.apply_stack(specs)) => return applied,
+            () = interrupted => {}
+        }
+
+        let stack = &self.stack.name;
+        trial::remove_leftover(stack, self.remote).await?;
+        let hint =
+            format!("a release that was submitted goes on: `seaworthy stack history {stack}`");
+        Err(Error::local("interrupted", hint))
+    }
+
     async fn apply_stack(&mut self, specs: &mut [Spec]) -> Result<(), Error> {
         self.existing = members(&self.stack.name, self.remote).await?;
         self.existing

@@ -1,8 +1,10 @@
 //! The command line of stacks, and of the commands that look into tasks.
 
-use crate::args::{duration, to_millis};
+use crate::args::duration;
 use crate::services::args::Wait;
 use crate::services::pin::Resolve;
+use crate::stacks::time::TimeOrAge;
+use crate::stacks::trial::COPY_SUFFIX;
 use clap::{Args, Subcommand};
 use std::time::Duration;
 
@@ -121,8 +123,8 @@ restore can be undone. To go back without touching data, use `stack rollback`.")
 pub struct Restore {
     /// Name of the stack, which may have been removed
     pub name: String,
-    /// Use the newest point up to this time in UTC, or from at least this long ago
-    #[arg(long, value_name = "TIME", value_parser = time_or_age, group = "choice")]
+    /// Use the newest point up to this time with its zone, or from at least this long ago
+    #[arg(long, value_name = "TIME", group = "choice")]
     pub at: Option<TimeOrAge>,
     /// Use the newest point from before this release
     #[arg(long, value_name = "N", group = "choice")]
@@ -139,8 +141,11 @@ pub struct Restore {
     /// Restore only the keys with this prefix, such as _stack/shop/etcd/config/
     #[arg(long, value_name = "PREFIX", group = "filter")]
     pub key_prefix: Option<String>,
+    /// Restore only the services and secrets, and volumes that were removed; undoes `stack rm`
+    #[arg(long, group = "filter")]
+    pub keep_data: bool,
     /// Restore into a new, isolated stack with this name, and leave the stack itself as it is
-    #[arg(long = "as", value_name = "OTHER")]
+    #[arg(long = "as", value_name = "OTHER", value_parser = copy_name)]
     #[arg(conflicts_with_all = ["filter", "no_restore_point", "abort"])]
     pub copy: Option<String>,
     /// Take no point of the present; the restore cannot be undone then
@@ -163,28 +168,13 @@ pub struct Restore {
     pub abort: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub enum TimeOrAge {
-    /// Milliseconds since the Unix epoch.
-    Time(u64),
-    Age(Duration),
-}
-
-impl TimeOrAge {
-    pub(super) fn unix_ms(self, now_ms: u64) -> u64 {
-        match self {
-            TimeOrAge::Time(unix_ms) => unix_ms,
-            TimeOrAge::Age(age) => now_ms.saturating_sub(to_millis(age)),
-        }
+fn copy_name(text: &str) -> Result<String, String> {
+    if text.ends_with(COPY_SUFFIX) {
+        return Err(format!(
+            "`apply --trial` replaces a copy whose name ends with {COPY_SUFFIX}"
+        ));
     }
-}
-
-fn time_or_age(text: &str) -> Result<TimeOrAge, String> {
-    let time = crate::backups::args::utc(text).map(TimeOrAge::Time);
-    time.or_else(|_| duration(text).map(TimeOrAge::Age))
-        .map_err(|_| {
-            "use a time in UTC, such as 2026-12-24T18:30:00Z, or an age, such as 20m".to_owned()
-        })
+    Ok(text.to_owned())
 }
 
 #[derive(Clone, Debug, Args)]
@@ -242,6 +232,9 @@ pub enum Stack {
     Backup {
         /// Name of the stack
         name: String,
+        /// Rely on no earlier point: read the storage back, and store again what it has lost
+        #[arg(long)]
+        full: bool,
         /// How long to wait; the cluster continues afterwards
         #[arg(long, value_name = "TIME", value_parser = duration, default_value = "12h")]
         wait_timeout: Duration,

@@ -11,6 +11,7 @@ mod replication;
 mod restore;
 mod secrets;
 mod seeds;
+mod time;
 mod trial;
 mod usage;
 
@@ -67,7 +68,11 @@ pub(crate) async fn run(
             return releases::roll_back(&options, remote, output, context).await;
         }
         Stack::Points { name } => restore::points(&name, remote).await,
-        Stack::Backup { name, wait_timeout } => restore::back_up(&name, wait_timeout, remote).await,
+        Stack::Backup {
+            name,
+            full,
+            wait_timeout,
+        } => restore::back_up(&name, full, wait_timeout, remote).await,
         Stack::Restore(options) => Box::pin(restore::restore(&options, remote, context)).await,
         Stack::History { name, release } => releases::history(&name, release, remote).await,
         Stack::Export { name, release } => releases::export(&name, release, remote).await,

@@ -22,6 +22,8 @@ pub(super) const WATCHED_MAX: usize = 16;
 /// A release is polled more often at first: most are written at once.
 const EAGER_POLL_INTERVAL: Duration = Duration::from_millis(40);
 const EAGER_PERIOD: Duration = Duration::from_millis(200);
+/// A command says so if its release waits longer than this for its restore point.
+const QUICK_POINT: Duration = Duration::from_secs(10);
 const SHORT_COMMIT_LEN: usize = 8;
 
 /// How far a command follows its release.
@@ -178,6 +180,8 @@ pub(super) async fn wait(
     };
     let eager_until = remote.clock.now().plus(EAGER_PERIOD);
     let mut watcher = Watcher::default();
+    let needs_point = submitted.point_lacks.is_some();
+    let mut point_due = needs_point.then(|| remote.clock.now().plus(QUICK_POINT));
 
     loop {
         let state = match remote.call(of_stack::<ShowStack>(stack)).await {
@@ -191,6 +195,15 @@ pub(super) async fn wait(
                 let message = format!("release {number} of stack {stack} is no longer kept");
                 return Err(Error::local(message, history_hint(stack)));
             };
+            if release.point.is_none()
+                && point_due
+                    .take_if(|due| remote.clock.now() >= *due)
+                    .is_some()
+            {
+                context.note(
+                    "still waiting for the restore point; --no-restore-point goes on without one",
+                );
+            }
             match release.status {
                 ReleaseStatus::Succeeded => break,
                 ReleaseStatus::Failed => return Err(failure(stack, release)),
@@ -275,7 +288,7 @@ fn failure(stack: &str, release: &ReleaseInfo) -> Error {
     let has_changed_data = !failure.held_back.is_empty() || !failure.jobs.is_empty();
     if has_changed_data && release.origin == ReleaseOrigin::Apply && release.point.is_some() {
         hints.push(format!(
-            "to undo its changes to data, run \
+            "to undo its changes to the data that its restore point has, run \
              `seaworthy stack restore {stack} --before-release {}`",
             release.number
         ));

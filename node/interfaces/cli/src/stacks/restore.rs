@@ -1,17 +1,18 @@
 //! `stack points`, `stack backup` and `stack restore`.
 
-use crate::services::POLL_INTERVAL;
+use crate::services::{POLL_INTERVAL, wait_until_ready};
 use crate::stacks::args::Restore;
 use crate::stacks::of_stack;
 use crate::stacks::releases::{self, Goal};
 use crate::{CommandOutput, Context, Error, Exit, printable, table};
 use api_types::operations::{AbortRestore, ListPoints, RestoreStack, ShowStack, TakePoint};
+use api_types::params::FULL;
 use api_types::stacks::{ReleaseSubmitted, RestoreSubmitted, StackInfo, StackRestoreRequest};
 use client::remote::Remote;
 use rt::Instant;
 use serde_json::json;
 use service::release::ServiceAction;
-use service::restore::{NewestPoint, RestoreInfo, RestoreScope, RestoreStatus};
+use service::restore::{NewestPoint, PointReason, RestoreInfo, RestoreScope, RestoreStatus};
 use service::share::format_bytes;
 use std::time::Duration;
 
@@ -46,7 +47,10 @@ pub(super) async fn points(stack: &str, remote: &Remote) -> Result<CommandOutput
         );
     }
     // A removed stack has points, but no record.
-    let state = remote.call(of_stack::<ShowStack>(stack)).await.ok();
+    let state = match remote.call(of_stack::<ShowStack>(stack)).await {
+        Err(error) if response.points.is_empty() => return Err(error),
+        state => state.ok(),
+    };
     if let Some(failure) = state.and_then(|(response, _)| response.stack.point_failure) {
         text += &format!("\nthe last attempt FAILED: {}\n", printable(&failure.error));
     }
@@ -55,21 +59,24 @@ pub(super) async fn points(stack: &str, remote: &Remote) -> Result<CommandOutput
 
 pub(super) async fn back_up(
     stack: &str,
+    is_full: bool,
     timeout: Duration,
     remote: &Remote,
 ) -> Result<CommandOutput, Error> {
-    let point = take_point(stack, timeout, remote).await?;
+    let point = take_point(stack, is_full, timeout, remote).await?;
     let text = format!("restore point {} of stack {stack} stored\n", point.id);
     Ok(CommandOutput::new(json!(point), text))
 }
 
 pub(super) async fn take_point(
     stack: &str,
+    is_full: bool,
     timeout: Duration,
     remote: &Remote,
 ) -> Result<NewestPoint, Error> {
     let deadline = remote.clock.now().plus(timeout);
-    let (requested, _) = remote.call(of_stack::<TakePoint>(stack)).await?;
+    let call = of_stack::<TakePoint>(stack).with_some(&FULL, is_full.then_some(true));
+    let (requested, _) = remote.call(call).await?;
 
     loop {
         let state = poll(stack, deadline, remote).await?;
@@ -95,7 +102,7 @@ pub(super) async fn restore(
     }
 
     let storage = patient(remote);
-    let mut request = request(options, remote.clock.wall_ms());
+    let mut request = request(options, remote.clock.wall_ms())?;
     let (plan, json) = storage
         .call(of_stack::<RestoreStack>(stack).body(&request))
         .await?;
@@ -151,7 +158,10 @@ pub(super) async fn restore(
         changes: submitted.changes,
         ..ReleaseSubmitted::default()
     };
-    let starting = releases::wait(stack, &release, Goal::Ended, deadline, remote, context).await;
+    let starting = match restore.release {
+        Some(_) => releases::wait(stack, &release, Goal::Ended, deadline, remote, context).await,
+        None => wait_for_users(&submitted.stops, deadline, remote, context).await,
+    };
     starting.inspect_err(|_| {
         context.note(&format!(
             "the data is restored; {}",
@@ -164,6 +174,23 @@ pub(super) async fn restore(
     Ok(CommandOutput::new(json!(restore), text))
 }
 
+/// After a restore with a filter, the stopped services start again without a release.
+async fn wait_for_users(
+    names: &[String],
+    deadline: Instant,
+    remote: &Remote,
+    context: &Context,
+) -> Result<(), Error> {
+    for name in names {
+        match Box::pin(wait_until_ready(name, deadline, remote, context)).await {
+            // The restore has removed the one-off runs.
+            Err(error) if Exit::of(&error) == Exit::NotFound => {}
+            result => result?,
+        }
+    }
+    Ok(())
+}
+
 fn filter_flag(scope: &RestoreScope) -> String {
     match scope {
         RestoreScope::Stack | RestoreScope::Release => String::new(),
@@ -174,24 +201,32 @@ fn filter_flag(scope: &RestoreScope) -> String {
 }
 
 /// The request for the preview.
-fn request(options: &Restore, now_ms: u64) -> StackRestoreRequest {
+fn request(options: &Restore, now_ms: u64) -> Result<StackRestoreRequest, Error> {
     let volume = options.volume.clone().map(RestoreScope::Volume);
     let topic = options.topic.clone().map(RestoreScope::Topic);
     let keys = options.key_prefix.clone().map(RestoreScope::KeyPrefix);
-    StackRestoreRequest {
+    let release = options.keep_data.then_some(RestoreScope::Release);
+    Ok(StackRestoreRequest {
         point: options.point,
-        at_ms: options.at.map(|at| at.unix_ms(now_ms)),
+        at_ms: options.at.map(|at| at.unix_ms(now_ms)).transpose()?,
         before_release: options.before_release,
-        scope: volume.or(topic).or(keys).unwrap_or_default(),
+        scope: volume.or(topic).or(keys).or(release).unwrap_or_default(),
         copy: options.copy.clone(),
         no_restore_point: options.no_restore_point,
         dry_run: true,
-    }
+    })
 }
 
 fn describe(options: &Restore, plan: &RestoreSubmitted, now_ms: u64) -> String {
     let point = &plan.point;
     let mut lines = plan.effects.clone();
+    if let Some(number) = options.before_release
+        && point.reason != PointReason::BeforeRelease(number)
+    {
+        let line =
+            format!("release {number} has no point of its own: writes BEFORE it are lost too");
+        lines.insert(0, line);
+    }
     for change in &plan.changes {
         match change.action {
             ServiceAction::Created => {

@@ -2,24 +2,33 @@
 //! restore point. Nothing here writes to the stack itself.
 
 use crate::services::args::Logs;
-use crate::services::{logs, wait_until_ready};
+use crate::services::{POLL_INTERVAL, logs, of, show, wait_until_ready};
 use crate::stacks::apply::Run;
 use crate::stacks::releases::{self, Goal};
 use crate::stacks::seeds::{self, Seed};
 use crate::stacks::{of_stack, restore, wait_until_discarded};
 use crate::{Error, Exit, printable};
 use api_types::Call;
-use api_types::operations::{ApplyStack, CreateSecret, RemoveStack, RestoreStack, ShowStack};
+use api_types::operations::{
+    ApplyStack, CreateSecret, ListVolumes, RemoveStack, RestartService, RestoreStack, ShowStack,
+};
 use api_types::secrets::SecretRequest;
-use api_types::stacks::{ApplyRequest, ReleaseSubmitted, RestoreSubmitted, StackRestoreRequest};
+use api_types::stacks::{
+    ApplyRequest, ReleaseSubmitted, RestoreSubmitted, StackInfo, StackRestoreRequest,
+};
+use client::remote::Remote;
 use rt::Instant;
 use service::isolation::{Isolated, Isolation};
 use service::release::{ReleaseService, ServiceAction};
+use service::restore::PointInfo;
+use service::status::Phase;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// For each step that copies data, and for releases, which also have a timeout of their own.
 const STEP_TIMEOUT: Duration = Duration::from_hours(12);
+/// Follows the name of a stack in that of its copy. No other copy may have it.
+pub(super) const COPY_SUFFIX: &str = "-trial";
 const LOG_LINES: u64 = 30;
 const WITHOUT_TRIAL: &str = "nothing was changed; to deploy anyway, apply without --trial";
 
@@ -38,6 +47,8 @@ struct Trial<'a> {
     /// The services of the release that run in the copy, with their original names.
     originals: Vec<ReleaseService>,
     isolated: Isolated,
+    /// The volumes of `originals` whose files the copy lacks.
+    empty_volumes: BTreeSet<String>,
 }
 
 /// An error unless the release has succeeded in the copy, and the copy is gone.
@@ -52,7 +63,7 @@ pub(super) async fn run(run: &Run<'_>, release: Release<'_>) -> Result<(), Error
         return Ok(());
     }
 
-    let copy = format!("{stack}-trial");
+    let copy = format!("{stack}{COPY_SUFFIX}");
     let isolation = Isolation {
         source: stack,
         copy: &copy,
@@ -60,25 +71,65 @@ pub(super) async fn run(run: &Run<'_>, release: Release<'_>) -> Result<(), Error
     let mut originals = without_completed_jobs(run, &release);
     let isolated = isolation.services(&originals);
     originals.retain(|service| !isolated.left_out.contains_key(service.name()));
-    let trial = Trial {
+    let mut trial = Trial {
         run,
         release,
         isolation,
         originals,
         isolated,
+        empty_volumes: BTreeSet::new(),
     };
 
     trial.check_services()?;
+    let before = newest_release(stack, run.remote).await?;
     let submitted = trial.create_copy().await?;
     let tried = Box::pin(trial.try_release(&submitted)).await;
+
+    trial.check_own_copy(&submitted).await?;
     let removed = trial.remove_copy().await;
     if let (Err(_), Err(error)) = (&tried, &removed) {
         trial.note(&format!("stack {copy} is not removed: {error}"));
     }
     tried.and(removed)?;
 
-    trial.report_success(&submitted);
+    if newest_release(stack, run.remote).await? != before {
+        let message = format!("stack {stack} has got another release during the trial");
+        return Err(Error::local(
+            message,
+            "this one was not deployed: apply it again",
+        ));
+    }
+    trial.report_success();
     Ok(())
+}
+
+/// Begins to remove the copy of an earlier trial of `stack`. Returns whether there is one.
+pub(super) async fn remove_leftover(stack: &str, remote: &Remote) -> Result<bool, Error> {
+    let copy = format!("{stack}{COPY_SUFFIX}");
+    let Some(state) = find_stack(&copy, remote).await? else {
+        return Ok(false);
+    };
+    if state.copy_of.as_deref() != Some(stack) {
+        let message = format!("stack {copy} exists, and a trial needs that name");
+        return Err(Error::local(message, WITHOUT_TRIAL));
+    }
+
+    if !state.is_discarded {
+        remote.send(of_stack::<RemoveStack>(&copy)).await?;
+    }
+    Ok(true)
+}
+
+async fn newest_release(stack: &str, remote: &Remote) -> Result<Option<u64>, Error> {
+    let state = find_stack(stack, remote).await?;
+    Ok(state.and_then(|state| Some(state.releases.last()?.number)))
+}
+
+async fn find_stack(name: &str, remote: &Remote) -> Result<Option<StackInfo>, Error> {
+    match remote.call(of_stack::<ShowStack>(name)).await {
+        Err(error) if Exit::of(&error) == Exit::NotFound => Ok(None),
+        shown => Ok(Some(shown?.0.stack)),
+    }
 }
 
 fn is_change(action: ServiceAction) -> bool {
@@ -127,40 +178,46 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Refuses if a service would run on an empty volume, where the stack has data that no point
-    /// has. One with a dump loads that.
-    fn check_volumes(&self, lacks: &[String]) -> Result<(), Error> {
-        for volume in lacks.iter().filter_map(|it| it.strip_prefix("volume ")) {
-            let mut specs = self.originals.iter().map(|service| &service.spec);
-            if specs.any(|spec| spec.uses_volume(volume, spec.replicas) && spec.backup.is_none()) {
-                let message = format!(
-                    "the release cannot be tried, because restore points lack volume {volume}"
-                );
-                return Err(Error::local(message, WITHOUT_TRIAL));
+    /// Finds the volumes that have files, but are empty in the copy. Refuses unless their services
+    /// are unchanged, and only read them.
+    async fn check_volumes(&mut self, point: &PointInfo) -> Result<(), Error> {
+        let (listed, _) = self.run.remote.list(Call::<ListVolumes>::new()).await?;
+        let with_files = listed.volumes.into_iter().filter(|it| it.copy.is_some());
+        let mut names = BTreeSet::from_iter(with_files.map(|volume| volume.name));
+        let lacking = point
+            .lacks
+            .iter()
+            .filter_map(|it| it.strip_prefix("volume "));
+        names.extend(lacking.map(str::to_owned));
+        names.retain(|name| !point.volumes.contains(name));
+
+        for name in names {
+            for spec in self.originals.iter().map(|service| &service.spec) {
+                let Some(mount) = spec.mount_of(&name, spec.replicas) else {
+                    continue;
+                };
+                if !mount.read_only || self.release.changes(&spec.name) {
+                    let message = format!(
+                        "the release cannot be tried, because restore points lack volume {name}"
+                    );
+                    return Err(Error::local(message, WITHOUT_TRIAL));
+                }
+                self.empty_volumes.insert(name.clone());
             }
         }
         Ok(())
     }
 
-    async fn create_copy(&self) -> Result<RestoreSubmitted, Error> {
+    async fn create_copy(&mut self) -> Result<RestoreSubmitted, Error> {
         let Isolation { source, copy } = self.isolation;
         let remote = self.run.remote;
-        match remote.call(of_stack::<ShowStack>(copy)).await {
-            Err(error) if Exit::of(&error) == Exit::NotFound => {}
-            Err(error) => return Err(error),
-            Ok((response, _)) if response.stack.is_discarded => {
-                wait_until_discarded(copy, self.run.deadline(), remote).await?;
-            }
-            Ok(_) => {
-                let message = format!("stack {copy} exists, and a trial needs that name");
-                let hint =
-                    format!("if an interrupted trial has left it, run `seaworthy stack rm {copy}`");
-                return Err(Error::local(message, hint));
-            }
+        if remove_leftover(source, remote).await? {
+            self.note(&format!("removing stack {copy} of an earlier trial"));
+            wait_until_discarded(copy, self.run.deadline(), remote).await?;
         }
 
         self.note(&format!("taking a restore point of stack {source}"));
-        let point = restore::take_point(source, STEP_TIMEOUT, remote).await?;
+        let point = restore::take_point(source, false, STEP_TIMEOUT, remote).await?;
         let storage = restore::patient(remote);
         let call = |dry_run| {
             of_stack::<RestoreStack>(source).body(&StackRestoreRequest {
@@ -171,7 +228,7 @@ impl Trial<'_> {
             })
         };
         let (plan, _) = storage.call(call(true)).await?;
-        self.check_volumes(&plan.point.lacks)?;
+        self.check_volumes(&plan.point).await?;
 
         self.note(&format!("restoring point {} as stack {copy}", point.id));
         Ok(storage.call(call(false)).await?.0)
@@ -183,7 +240,17 @@ impl Trial<'_> {
         let context = self.run.context;
 
         let id = submitted.place.as_ref().map_or(0, |place| place.index.0);
-        let restored = restore::wait(copy, id, self.step_deadline(), remote, context).await?;
+        let restored = restore::wait(copy, id, self.step_deadline(), remote, context).await;
+        let restored = restored.map_err(|error| match error {
+            Error::Local { message, .. } => {
+                let hint = format!(
+                    "stack {source} is unchanged; if its backup is corrupt, run `seaworthy stack \
+                     backup {source} --full`"
+                );
+                Error::local(message, hint)
+            }
+            other => other,
+        })?;
 
         // The release may be what repairs the stack.
         let present = ReleaseSubmitted {
@@ -201,8 +268,8 @@ impl Trial<'_> {
         };
 
         let reason = self.show_failure().await;
-        let reason = reason.unwrap_or_else(|| error.to_string());
-        for line in self.left_out(submitted) {
+        let reason = reason.unwrap_or_else(|| operator::backups::reason(&error));
+        for line in self.left_out() {
             self.note(&format!("not in the copy: {line}"));
         }
         let message = format!("the trial has failed: {}", printable(&reason));
@@ -258,11 +325,50 @@ impl Trial<'_> {
     async fn wait_until_healthy(&self, applied: &ReleaseSubmitted) -> Result<(), Error> {
         self.wait(applied).await?;
 
+        self.check_unchanged_services().await?;
+
         let deadline = self.run.deadline();
         for service in &self.isolated.services {
             wait_until_ready(service.name(), deadline, self.run.remote, self.run.context).await?;
         }
         Ok(())
+    }
+
+    /// Their tasks were healthy before the migration, and would take minutes to fail enough checks.
+    /// A new task must pass one.
+    async fn check_unchanged_services(&self) -> Result<(), Error> {
+        for (original, service) in self.originals.iter().zip(&self.isolated.services) {
+            let spec = &service.spec;
+            let has_check = spec.health.is_some() && spec.replicas > 0 && !service.is_job;
+            if has_check && !self.release.changes(original.name()) {
+                self.note(&format!("restarting {} to check its health", spec.name));
+                self.restart(&spec.name).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// It does not wait for a rollback, whose tasks would fail in the same way.
+    async fn restart(&self, name: &str) -> Result<(), Error> {
+        let remote = self.run.remote;
+        remote.call(of::<RestartService>(name)).await?;
+
+        let deadline = self.run.deadline();
+        loop {
+            let service = show(name, remote).await?;
+            let has_failed = matches!(
+                service.rollout.phase,
+                Phase::RollingBack | Phase::RolledBack
+            );
+            if has_failed || remote.clock.now() >= deadline {
+                let message = format!("{name} is not healthy after the release");
+                return Err(Error::local(message, ""));
+            }
+            if service.converged {
+                return Ok(());
+            }
+            remote.clock.sleep(POLL_INTERVAL).await;
+        }
     }
 
     async fn wait(&self, release: &ReleaseSubmitted) -> Result<(), Error> {
@@ -296,6 +402,22 @@ impl Trial<'_> {
         failure.map(|failure| failure.reason)
     }
 
+    /// A later trial replaces the copy. Its results say nothing about this release.
+    async fn check_own_copy(&self, submitted: &RestoreSubmitted) -> Result<(), Error> {
+        let Isolation { source, copy } = self.isolation;
+        let id = submitted.place.as_ref().map(|place| place.index.0);
+        let state = find_stack(copy, self.run.remote).await?;
+        if state.and_then(|it| it.restore).map(|restore| restore.id) == id {
+            return Ok(());
+        }
+
+        let message = format!("stack {copy} was removed, or a later trial has replaced it");
+        Err(Error::local(
+            message,
+            format!("stack {source} is unchanged"),
+        ))
+    }
+
     async fn remove_copy(&self) -> Result<(), Error> {
         let copy = self.isolation.copy;
         self.note(&format!("removing stack {copy}"));
@@ -303,8 +425,8 @@ impl Trial<'_> {
         wait_until_discarded(copy, self.run.deadline(), self.run.remote).await
     }
 
-    fn report_success(&self, submitted: &RestoreSubmitted) {
-        let left_out = self.left_out(submitted);
+    fn report_success(&self) {
+        let left_out = self.left_out();
         if left_out.is_empty() {
             return self.note("passed");
         }
@@ -316,13 +438,12 @@ impl Trial<'_> {
     }
 
     /// One phrase for each service and volume that the copy lacks.
-    fn left_out(&self, submitted: &RestoreSubmitted) -> Vec<String> {
+    fn left_out(&self) -> Vec<String> {
         let services = self.isolated.left_out.iter();
         let services = services.map(|(name, reason)| format!("service {name}, because {reason}"));
 
-        let lacks = submitted.point.lacks.iter();
-        let volumes = lacks.filter(|what| what.starts_with("volume "));
-        let volumes = volumes.map(|what| format!("the files of {}", printable(what)));
+        let volumes = self.empty_volumes.iter();
+        let volumes = volumes.map(|name| format!("the files of volume {}", printable(name)));
         services.chain(volumes).collect()
     }
 

@@ -166,7 +166,7 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
         Read, Read(Service), [STACK], [Conflict];
     /// Requests a restore point of a stack. The stack's record shows the result.
     TakePoint: POST "/v1/stacks/{name}/points" -> Json<WriteHeader>,
-        Write, Operate(Service), [STACK], [NotFound, Conflict];
+        Write, Operate(Service), [STACK, FULL], [NotFound, Conflict];
     /// Returns a stack and its data to a restore point, after a point of the present was taken.
     RestoreStack: POST "/v1/stacks/{name}/restore" (Json<StackRestoreRequest>)
         -> Json<RestoreSubmitted>,

@@ -128,6 +128,11 @@ impl Changes {
                 format!("volume {name} is created again")
             });
         }
+        let is_removed = cluster.fleet.stack_services(stack).next().is_none();
+        let mut kept = cluster.fleet.volumes_of(stack);
+        if is_removed && kept.any(|volume| self.volumes.contains(&volume.name)) {
+            effects.push("`stack rm` has kept those writes, and so does --keep-data".to_owned());
+        }
         for name in &self.emptied_volumes {
             effects.push(format!("volume {name} is emptied: it had no files yet"));
         }
@@ -144,7 +149,10 @@ impl Changes {
             effects.push(format!("topic {name} is removed: it did not exist yet"));
         }
         let mut topics = cluster.streams.topics.keys();
-        if !self.topics.is_empty() || topics.any(|it| it.starts_with(&topic_prefix(stack))) {
+        let writes_data = !self.volumes.is_empty() || self.key_prefix.is_some();
+        if !self.topics.is_empty()
+            || writes_data && topics.any(|it| it.starts_with(&topic_prefix(stack)))
+        {
             effects.push("consumer groups go back, and may read records again".to_owned());
         }
 

@@ -41,6 +41,13 @@ pub(super) async fn changes(
     }
     for original in &stored.info.volumes {
         let name = isolation.volume(original);
+        let existing = cluster.fleet.view.volumes.get(&name);
+        check_free(
+            isolation.copy,
+            "volume",
+            &name,
+            existing.map(|it| &it.stack),
+        )?;
         check_volume(&cluster.fleet, isolation.copy, &name)?;
         changes.originals.insert(name.clone(), original.clone());
         changes.volumes.push(name);
@@ -57,6 +64,13 @@ pub(super) async fn changes(
     let secrets = running.flat_map(|service| service.spec.secret_names());
     for original in BTreeSet::from_iter(secrets) {
         let name = isolation.secret(original);
+        let existing = cluster.fleet.secrets.get(&name);
+        check_free(
+            isolation.copy,
+            "secret",
+            &name,
+            existing.map(|it| &it.stack),
+        )?;
         check_secret(&cluster.fleet, isolation.copy, &name)?;
         if !cluster.fleet.secrets.contains_key(&name) {
             changes.secrets.push(SecretChange {
@@ -67,6 +81,21 @@ pub(super) async fn changes(
         }
     }
     Ok(changes)
+}
+
+/// `owner` is that of the object with this name, if there is one.
+fn check_free(
+    copy: &str,
+    kind: &str,
+    name: &str,
+    owner: Option<&Option<String>>,
+) -> Result<(), String> {
+    if owner.is_some_and(|owner| owner.as_deref() != Some(copy)) {
+        return Err(format!(
+            "a copy called {copy} would need the {kind} {name}, which exists: choose another name"
+        ));
+    }
+    Ok(())
 }
 
 /// A point has only the secrets of its own stack. Those of others get their present value.

@@ -232,7 +232,7 @@ async fn work(mut points: Points, source: Option<String>, attempt: Attempt) -> R
         return Box::pin(restore::run(&work, source.as_deref())).await;
     }
 
-    Box::pin(take::run(&work)).await?;
+    Box::pin(take::run(&work, &changes::Changes::default())).await?;
     work.record(RecoveryStep::Stored).await
 }
 

@@ -8,13 +8,16 @@ use api_types::Call;
 use api_types::operations::DeleteTopic;
 use api_types::params::TOPIC;
 use api_types::volumes::ImportRequest;
+use backup::Manifest;
 use backup::fetched::Until;
 use fleet::stack::recovery::{RecoveryStep, Restore};
 use fleet::stack::{Submission, plan};
 use fleet::{Command, Fleet};
+use operator::backups::consumers::{Topics, rewind_groups};
 use operator::backups::patch::{Patched, Snapshot};
+use operator::backups::points::find_corrupt_builtins;
 use operator::backups::restore_topic::RestoreTopic;
-use operator::backups::{images, point_keys, points, restore_volumes};
+use operator::backups::{images, point_keys, restore_volumes};
 use operator::volumes::Import;
 use service::isolation::Isolation;
 use service::restore::{PointReason, RestoreScope, RestoreStatus, key_prefix, topic_prefix};
@@ -91,9 +94,13 @@ impl Restorer<'_> {
             .check_consumers(&work.remote, &work.points.stack)
             .await?;
 
+        if self.source.is_none() {
+            Box::pin(self.read_builtins()).await?;
+        }
+
         let has_point = !self.restore.skips_point;
         if has_point {
-            Box::pin(take::run(work)).await.map_err(|why| {
+            Box::pin(take::run(work, &self.changes)).await.map_err(|why| {
                 format!(
                     "no restore point of the present could be taken (--no-restore-point goes on \
                      without one): {why}"
@@ -107,28 +114,48 @@ impl Restorer<'_> {
             .await
     }
 
+    /// Corruption that is found after the first write would leave the stack stopped.
+    async fn read_builtins(&self) -> Result<(), String> {
+        if !matches!(self.restore.info.scope, RestoreScope::Stack) {
+            return Ok(());
+        }
+
+        let finding = find_corrupt_builtins(&self.work.points.repository, &self.stored.manifest);
+        finding.await.map_err(message)?.pop().map_or(Ok(()), Err)
+    }
+
     /// A new point reuses the data of earlier ones, which the storage may have lost. So what the
-    /// restore overwrites is read first, and so is what it writes in place.
+    /// restore overwrites is read first, and so is what it writes.
     async fn read_back(&self, undo_point: u64) -> Result<(), String> {
+        let unreadable = |what: &str, why: String| {
+            format!(
+                "{what} cannot be read back from the restore point of the present (`stack backup \
+                 --full` repairs it, and --no-restore-point goes on without one): {why}"
+            )
+        };
+
         let changes = &self.changes;
+        if changes.key_prefix.is_some() || !changes.topics.is_empty() {
+            let repository = self.work.points.whole.of_stack(&self.work.points.stack);
+            let present = self.present_manifest(undo_point).await?;
+            let errors = find_corrupt_builtins(&repository, &present).await;
+            if let Some(why) = errors.map_err(message)?.pop() {
+                return Err(unreadable("keys or topics", why));
+            }
+        }
+
         for name in changes.volumes.iter().chain(&changes.emptied_volumes) {
             let Some(present) = self.present_snapshot(undo_point, name).await? else {
                 continue;
             };
             let target = self.target_snapshot(name)?;
-            let reading = present.read_back(target.as_ref()).await;
-            reading.map_err(|error| {
-                format!(
-                    "volume {name} cannot be read back from the restore point of the present \
-                     (--no-restore-point goes on without one): {}",
-                    message(error)
-                )
-            })?;
-
-            if let Some(target) = target.filter(|target| target.image_bytes.is_some()) {
+            if let Some(target) = &target {
                 let reading = target.read_back(Some(&present)).await;
                 reading.map_err(|error| format!("volume {name}: {}", message(error)))?;
             }
+
+            let reading = present.read_back(target.as_ref()).await;
+            reading.map_err(|error| unreadable(&format!("volume {name}"), message(error)))?;
         }
         Ok(())
     }
@@ -143,16 +170,22 @@ impl Restorer<'_> {
         .map_err(message)
     }
 
-    /// The volume in the point that undoes this restore. Unlike the target, that is never in the
-    /// storage of a former cluster.
-    async fn present_snapshot(&self, point: u64, volume: &str) -> Result<Option<Snapshot>, String> {
+    /// The point that undoes this restore. Unlike the target, that is never in the storage of a
+    /// former cluster.
+    async fn present_manifest(&self, point: u64) -> Result<Manifest, String> {
         let points = &self.work.points;
         let repository = points.whole.of_stack(&points.stack);
         let cluster = self.work.handle.status().cluster_id;
 
         let found = backup::points::find(&repository.storage, cluster, point).await;
         let manifest = found.map_err(|error| error.to_string())?;
-        let manifest = manifest.ok_or("the restore point of the present is gone")?;
+        Ok(manifest.ok_or("the restore point of the present is gone")?)
+    }
+
+    async fn present_snapshot(&self, point: u64, volume: &str) -> Result<Option<Snapshot>, String> {
+        let points = &self.work.points;
+        let repository = points.whole.of_stack(&points.stack);
+        let manifest = self.present_manifest(point).await?;
         Snapshot::find(&repository, &manifest, volume).map_err(message)
     }
 
@@ -183,30 +216,52 @@ impl Restorer<'_> {
                 .map_err(|error| format!("keys: {}", message(error)))?;
         }
 
-        // A restored topic has its offsets. The others keep their records, whose effects on volumes
-        // and keys are gone.
-        let rewinds_groups = match self.restore.info.scope {
-            RestoreScope::Topic(_) => false,
-            RestoreScope::Release => {
-                !changes.volumes.is_empty() || !self.restore.info.done.is_empty()
+        let rewinding = Box::pin(self.rewind_groups()).await;
+        rewinding.map_err(|why| format!("consumer groups: {why}"))
+    }
+
+    /// Keeps the consumers from skipping records whose effects on volumes and keys are gone.
+    async fn rewind_groups(&self) -> Result<(), String> {
+        let info = &self.restore.info;
+        match &info.scope {
+            // A copy has no groups but those of its point.
+            _ if self.source.is_some() => return Ok(()),
+            RestoreScope::Topic(name) => return self.keep_groups_back(name).await,
+            RestoreScope::Release if self.changes.volumes.is_empty() && info.done.is_empty() => {
+                return Ok(());
             }
-            _ => true,
-        };
-        if rewinds_groups {
-            let manifest = &self.stored.manifest;
-            let stack = &self.work.points.stack;
-            let rewinding = points::rewind_groups(
-                &self.work.remote,
-                repository,
-                manifest,
-                stack,
-                &changes.topics,
-            );
-            rewinding
-                .await
-                .map_err(|error| format!("consumer groups: {}", message(error)))?;
+            _ => {}
         }
-        Ok(())
+
+        let topics = Topics::All {
+            restored: &self.changes.topics,
+        };
+        let Work { remote, points, .. } = self.work;
+        let manifest = &self.stored.manifest;
+        let rewinding = rewind_groups(remote, &points.repository, manifest, &points.stack, topics);
+        rewinding.await.map_err(message)
+    }
+
+    /// A topic that is restored alone brings its offsets. If volumes or keys have gone back since
+    /// its point, they have only the effects of what was read until this restore began.
+    async fn keep_groups_back(&self, topic: &str) -> Result<(), String> {
+        let Work { remote, points, .. } = self.work;
+        let cluster = self.work.cluster().await?;
+        let stack = cluster.fleet.stacks.get(&points.stack);
+        let stack = stack.ok_or("the stack was removed")?;
+        if stack.recovery.rewound_at < self.restore.info.point {
+            return Ok(());
+        }
+
+        // Without a point, nothing says what was read, and the groups return to the start.
+        let before = match stack.restore().and_then(|it| it.info.undo_point) {
+            Some(point) => self.present_manifest(point).await?,
+            None => Manifest::default(),
+        };
+        let repository = points.whole.of_stack(&points.stack);
+        let topics = Topics::Only(topic);
+        let rewinding = rewind_groups(remote, &repository, &before, &points.stack, topics);
+        rewinding.await.map_err(message)
     }
 
     /// Writes a part of the data, unless an earlier attempt has.
@@ -337,19 +392,16 @@ impl Restorer<'_> {
     async fn write_topic(&self, name: &str) -> Result<(), String> {
         let original = self.changes.original(name);
 
-        // Partitions that were added since would keep their records and offsets.
-        let stored = self
-            .stored
-            .manifest
-            .topics
-            .iter()
-            .flat_map(|it| &it.partitions);
-        let stored_count = stored
-            .filter(|partition| partition.topic == original)
-            .count();
+        // Partitions that were added since would keep their records and offsets, and a later
+        // setting could delete the restored records.
+        let stored = self.stored.manifest.topics.iter();
+        let mut definitions = stored.flat_map(|topics| &topics.definitions);
+        let stored = definitions.find(|topic| topic.name == original);
         let cluster = self.work.handle.cluster();
-        let present = cluster.streams.topics.get(name);
-        if present.is_some_and(|topic| topic.partitions.len() > stored_count) {
+        if let Some((stored, present)) = stored.zip(cluster.streams.topics.get(name))
+            && (present.partitions.len() > stored.partitions as usize
+                || present.settings != stored.settings)
+        {
             self.remove_topic(name).await?;
         }
 

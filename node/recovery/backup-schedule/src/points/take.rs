@@ -1,5 +1,6 @@
 //! Takes one restore point.
 
+use super::changes::Changes;
 use super::stored::{Definition, secret_context};
 use super::{Work, message};
 use backup::Manifest;
@@ -9,20 +10,25 @@ use fleet::Fleet;
 use fleet::stack::recovery::{Coverage, VolumeShape};
 use operator::backups::points::{self, Contents};
 use operator::backups::topics::TopicChoice;
+use rt::storage::Error as StorageError;
 use service::release::ReleaseService;
 use service::restore::PointReason;
-use state::ClusterState;
+use state::cluster::BackupChange;
+use state::{ClusterState, ControlCommand};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 use xxhash_rust::xxh3::Xxh3;
 
-/// Stores a point with the id of the attempt.
-pub(super) async fn run(work: &Work) -> Result<(), String> {
+/// Stores a point with the id of the attempt. It has all that `changes` would overwrite, whatever
+/// other points leave out.
+pub(super) async fn run(work: &Work, changes: &Changes) -> Result<(), String> {
     // A restore may be reading from the storage of a former cluster.
     let repository = &work.points.whole.of_stack(&work.points.stack);
     start_encrypting(work).await?;
+    replace_lost_backup(work).await;
 
-    let contents = describe(work, &*work.cluster().await?).await?;
+    let contents = describe(work, &*work.cluster().await?, changes).await?;
     let copying = points::copy(&work.remote, repository, contents);
     let manifest = Box::pin(copying).await.map_err(message)?;
 
@@ -53,14 +59,41 @@ async fn start_encrypting(work: &Work) -> Result<(), String> {
     starting.await.map_err(message)
 }
 
+/// After a total loss, points are of no use without a backup. So one starts now if the storage has
+/// lost the last one, as a bucket that was emptied has.
+async fn replace_lost_backup(work: &Work) {
+    let handle = &work.points.job.handle;
+    let status = Arc::clone(&handle.cluster().backup_status);
+    let is_idle = !status.is_requested && status.running().is_none();
+    let Some(last) = status.scheduled.last_good.as_ref().filter(|_| is_idle) else {
+        return;
+    };
+
+    let probe = work.points.whole.storage.read(&last.name, 0..1).await;
+    if let Err(StorageError::NotFound(_)) = probe {
+        tracing::warn!(
+            backup = last.name,
+            "the storage has lost the last backup; starting another"
+        );
+        // The next point tries again.
+        let request = ControlCommand::from(BackupChange::Request);
+        handle.command(&request, None).await.ok();
+    }
+}
+
 /// Everything that the replicated state says about the point.
-async fn describe(work: &Work, cluster: &ClusterState) -> Result<Contents, String> {
+async fn describe(
+    work: &Work,
+    cluster: &ClusterState,
+    changes: &Changes,
+) -> Result<Contents, String> {
     let fleet = &cluster.fleet;
     let stack = &work.points.stack;
     let record = fleet.stacks.get(stack).ok_or("the stack was removed")?;
     let schedule = cluster.backup_status.schedule.clone().unwrap_or_default();
 
-    let coverage = fleet.coverage(stack);
+    let overwritten = [&changes.volumes[..], &changes.emptied_volumes].concat();
+    let coverage = fleet.coverage_with(stack, &overwritten);
     let mut lacks = coverage.lacks.clone();
     for volume in &coverage.lost {
         // Nobody must be kept from a repair by data that is gone anyway.
@@ -125,6 +158,8 @@ async fn describe(work: &Work, cluster: &ClusterState) -> Result<Contents, Strin
             excluded: schedule.excluded_topics,
             without_topics: schedule.without_topics,
         },
+        required_topics: [&changes.topics[..], &changes.removed_topics].concat(),
+        is_full: record.recovery.wants_full,
         pause_max: schedule.pause_ms_max.map(Duration::from_millis),
     })
 }

@@ -95,8 +95,10 @@ pub async fn fetch(
     })
 }
 
-/// Downloads and checks all objects of the backup called `name`, or of the newest one.
+/// Downloads and checks all objects of the backup called `name`, or of the newest one and the
+/// newest restore point of each stack.
 pub async fn verify(repository: &Repository, name: Option<String>) -> Result<Verified, Error> {
+    let is_newest = name.is_none();
     let storage = &repository.storage;
     let object = find(storage, name, Until::default()).await?.object;
     let dir = repository.temp_dir()?;
@@ -121,13 +123,15 @@ pub async fn verify(repository: &Repository, name: Option<String>) -> Result<Ver
         return Ok(Verified::Unreadable { name, error });
     }
 
+    let mut damaged = verify_sealed_key(storage, &manifest).await?;
+    damaged.extend(topics::verify(storage, &manifest).await?);
+    damaged.extend(super::restore_volumes::verify(repository, &manifest).await);
+    if is_newest {
+        damaged.extend(Box::pin(super::points::verify_newest(repository, manifest.cluster)).await?);
+    }
+
     Ok(Verified::Readable {
-        damaged: [
-            verify_sealed_key(storage, &manifest).await?,
-            topics::verify(storage, &manifest).await?,
-            super::restore_volumes::verify(repository, &manifest).await,
-        ]
-        .concat(),
+        damaged,
         log,
         manifest: Box::new(manifest),
         bytes: object.bytes,

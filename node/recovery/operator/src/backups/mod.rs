@@ -6,7 +6,7 @@
 pub mod adopt;
 pub mod archive;
 mod command_lock;
-mod consumers;
+pub mod consumers;
 mod cut;
 pub mod fetch;
 pub mod images;
@@ -62,6 +62,7 @@ const ATTEMPTS: u32 = 3;
 const OLD_CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A storage of backups, and the place for local copies of them.
+#[derive(Clone)]
 pub struct Repository {
     /// Encrypts and decrypts with `keys`.
     pub storage: Storage,

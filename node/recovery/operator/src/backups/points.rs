@@ -1,4 +1,4 @@
-//! Copies the data of a stack into a restore point, and sets its consumer groups back to one.
+//! Copies the data of a stack into a restore point.
 //!
 //! The order of the copies is what makes a point consistent without stopping the stack:
 //!
@@ -10,18 +10,15 @@
 //! offset: it may repeat records, but skips none. A producer sends before it notes that, so what a
 //! volume records as sent is in its topic.
 
-use super::restore_topic::read_coordinator;
 use super::topics::{self, Listed, TopicChoice};
 use super::volume_copy::Copier;
-use super::{Options, Repository, cut, images, point_keys, volumes};
+use super::{Options, Repository, cut, images, point_keys, restore_volumes, volumes};
 use crate::local;
 use crate::volumes::ExportMethod;
 use ::topics::OFFSETS;
 use api_types::Call;
 use api_types::backup::BackupTopics;
-use api_types::operations::{ListGroups, ListVolumes, ResetGroup, ShowGroup};
-use api_types::params::{GROUP, NAME_PREFIX};
-use api_types::streams::{ResetRequest, ResetTo};
+use api_types::operations::ListVolumes;
 use backup::Manifest;
 use backup::archive::find_newest;
 use backup::images::StoredLayer;
@@ -30,12 +27,12 @@ use backup::removal::{find_missing, withdraw};
 use backup::tar_objects::TarObjects;
 use backup::topics::StoredTopics;
 use backup::volumes::StoredVolume;
+use base::types::ClusterId;
 use client::remote::{Error, Remote};
 use rt::storage::Storage;
 use service::restore::{key_prefix, topic_prefix};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use stream::offsets::Offsets;
 
 /// What goes into a new point, besides the topics and keys of its stack.
 pub struct Contents {
@@ -51,6 +48,10 @@ pub struct Contents {
     pub images: BTreeSet<String>,
     /// Whether it has the records of a topic. It has the offsets of all.
     pub topics: TopicChoice,
+    /// It has the records of these in any case.
+    pub required_topics: Vec<String>,
+    /// See [`Options::is_full`].
+    pub is_full: bool,
     pub pause_max: Option<Duration>,
 }
 
@@ -68,7 +69,11 @@ pub async fn copy(
         ..contents.manifest.clone()
     };
     let name = manifest.object_name();
-    let earlier = reusable_point(storage, &manifest).await?;
+    let earlier = if contents.is_full {
+        Point::default()
+    } else {
+        reusable_point(storage, &manifest).await?
+    };
 
     let definition = store_definition(storage, &name, &contents, earlier.definition);
     point.definition = Some(definition.await?);
@@ -79,7 +84,7 @@ pub async fn copy(
             storage,
             &mut manifest,
             &wanted,
-            false,
+            contents.is_full,
         ))
         .await?;
     }
@@ -102,7 +107,7 @@ pub async fn copy(
         topics: &after.topics,
         offsets: Some(&offsets),
     };
-    let options = options_for(&after, &contents.topics);
+    let options = options_for(&after, &contents);
     Box::pin(topics::store(
         remote,
         storage,
@@ -153,82 +158,61 @@ pub async fn read_definition(repository: &Repository, point: &Point) -> Result<V
     Ok(definition)
 }
 
-/// Sets each consumer group of a stack back to its offsets in a point, where it is ahead of them.
-/// It leaves out the `restored` topics. Fails while such a group has members, as it has for a
-/// while after they were killed.
-pub async fn rewind_groups(
-    remote: &Remote,
-    repository: &Repository,
-    manifest: &Manifest,
-    stack: &str,
-    restored: &[String],
-) -> Result<(), Error> {
-    let now = topics_of(remote, stack).await?;
-    if now
-        .topics
-        .iter()
-        .all(|topic| restored.contains(&topic.name))
+/// Reads the newest point of each stack of `cluster`, as a total loss would. Returns an error for
+/// each corrupt part.
+pub async fn verify_newest(whole: &Repository, cluster: ClusterId) -> Result<Vec<String>, Error> {
+    let mut errors = Vec::new();
+    for stack in backup::points::stacks(&whole.storage)
+        .await
+        .map_err(local)?
     {
-        return Ok(());
-    }
-    let stored = stored_offsets(repository, manifest, &now).await?;
+        let repository = whole.of_stack(&stack);
+        let newest = find_newest(&repository.storage, cluster, |_| true).await;
+        let Some(manifest) = newest.map_err(local)? else {
+            continue;
+        };
 
-    let call = Call::<ListGroups>::new().with(&NAME_PREFIX, topic_prefix(stack));
-    for group in remote.list(call).await?.0.groups {
-        let call = Call::<ShowGroup>::new().with(&GROUP, group.name.clone());
-        for read in remote.call(call).await?.0.offsets {
-            let place = (group.name.clone(), read.topic.clone(), read.partition);
-            let to = match (stored.get(&place), read.offset) {
-                _ if restored.contains(&read.topic) => continue,
-                (_, None) => continue,
-                (Some(&then), Some(offset)) if offset <= then => continue,
-                (Some(&then), Some(_)) => ResetTo::Offset(then),
-                (None, Some(_)) => ResetTo::Start,
-            };
-
-            let request = ResetRequest {
-                to,
-                topic: Some(read.topic),
-                partitions: vec![read.partition],
-                dry_run: false,
-            };
-            let call = Call::<ResetGroup>::new().with(&GROUP, group.name.clone());
-            remote.call(call.body(&request)).await?;
-        }
+        let mut found = find_corrupt_builtins(&repository, &manifest).await?;
+        found.extend(Box::pin(restore_volumes::verify(&repository, &manifest)).await);
+        errors.extend(found.iter().map(|why| {
+            format!(
+                "restore point {} of stack {stack}: {why}; run `seaworthy stack backup {stack} --full`",
+                manifest.index
+            )
+        }));
     }
-    Ok(())
+    Ok(errors)
 }
 
-/// The offsets of a point by group, topic and partition. A topic that was created again since then
-/// has none.
-async fn stored_offsets(
+/// Reads the release, the keys and the topics of a point. Returns an error for each corrupt part.
+pub async fn find_corrupt_builtins(
     repository: &Repository,
     manifest: &Manifest,
-    now: &BackupTopics,
-) -> Result<BTreeMap<(String, String, u32), i64>, Error> {
-    let topics = StoredTopics::list(&repository.storage, manifest).await;
-    let coordinator = read_coordinator(&topics.map_err(local)?).await?;
-    let ids = now.topics.iter().map(|topic| topic.id).collect();
+) -> Result<Vec<String>, Error> {
+    let storage = &repository.storage;
+    let stored = StoredTopics::list(storage, manifest).await.map_err(local)?;
+    let mut errors = topics::find_corruption(&stored).await?;
 
-    let mut offsets = BTreeMap::new();
-    for group in Offsets::load(&coordinator.offsets)
-        .page(None, ids, usize::MAX)
-        .groups
-    {
-        for commit in group.commits {
-            let place = (
-                group.name.clone(),
-                commit.topic,
-                commit.partition.cast_unsigned(),
-            );
-            offsets.insert(place, commit.committed.offset);
+    for part in manifest.point.iter().flat_map(Point::parts) {
+        errors.extend(find_corrupt_part(storage, part).await?);
+    }
+    Ok(errors)
+}
+
+async fn find_corrupt_part(storage: &Storage, part: &StoredLayer) -> Result<Option<String>, Error> {
+    let mut objects = part.objects(storage);
+    loop {
+        match objects.read(&part.archive).await {
+            Ok(Some(_)) => {}
+            Ok(None) => return Ok(None),
+            Err(error) if error.is_corruption() => return Ok(Some(error.to_string())),
+            Err(error) => return Err(local(error)),
         }
     }
-    Ok(offsets)
 }
 
 /// The topics of a stack. If it has any, the partitions include that of the offsets.
-async fn topics_of(remote: &Remote, stack: &str) -> Result<BackupTopics, Error> {
+pub(super) async fn topics_of(remote: &Remote, stack: &str) -> Result<BackupTopics, Error> {
     let mut listed = cut::list(remote).await?;
     let prefix = topic_prefix(stack);
     listed
@@ -243,17 +227,23 @@ async fn topics_of(remote: &Remote, stack: &str) -> Result<BackupTopics, Error> 
 }
 
 /// Leaves out the topics that the schedule does, and those that a restore has left unfinished.
-fn options_for(listed: &BackupTopics, choice: &TopicChoice) -> Options {
+fn options_for(listed: &BackupTopics, contents: &Contents) -> Options {
+    let is_chosen = |topic: &String| {
+        contents.topics.includes(topic) || contents.required_topics.contains(topic)
+    };
     let partitions = listed.partitions.iter().filter(|it| it.topic != OFFSETS);
-    let left_out = partitions.filter(|it| !choice.includes(&it.topic) || it.restore.is_some());
+    let left_out = partitions.filter(|it| !is_chosen(&it.topic) || it.restore.is_some());
     let excluded = BTreeSet::from_iter(left_out.map(|partition| partition.topic.clone()));
 
-    let mut options = Options::default();
+    let mut options = Options {
+        is_full: contents.is_full,
+        ..Options::default()
+    };
     options.topics.excluded = excluded.into_iter().collect();
     options
 }
 
-/// The newest point, without the parts that are gone or have another key.
+/// The newest point, without the parts that are gone, corrupt, or have another key.
 async fn reusable_point(storage: &Storage, new: &Manifest) -> Result<Point, Error> {
     let newest = find_newest(storage, new.cluster, |_| true).await;
     let Some(newest) = newest.map_err(local)? else {
@@ -265,7 +255,16 @@ async fn reusable_point(storage: &Storage, new: &Manifest) -> Result<Point, Erro
         .map_err(local)?
         .is_none();
     let is_reusable = is_intact && newest.storage_key == new.storage_key;
-    Ok(newest.point.filter(|_| is_reusable).unwrap_or_default())
+    let mut point = newest.point.filter(|_| is_reusable).unwrap_or_default();
+
+    for part in [&mut point.definition, &mut point.keys] {
+        if let Some(Part { stored, .. }) = part
+            && find_corrupt_part(storage, stored).await?.is_some()
+        {
+            *part = None;
+        }
+    }
+    Ok(point)
 }
 
 async fn store_definition(
@@ -308,7 +307,7 @@ async fn store_volumes(
     }
 
     manifest.volumes = Vec::from_iter(listed.iter().map(|it| StoredVolume::new(&it.name)));
-    let copier = Copier::new(remote, repository, manifest, false).await?;
+    let copier = Copier::new(remote, repository, manifest, contents.is_full).await?;
     let method = ExportMethod::Snapshot {
         pause_max: contents.pause_max,
     };

@@ -296,14 +296,23 @@ impl RestoreTopic<'_> {
 
 /// The committed offsets in a backup, and the decisions about transactions.
 pub(super) async fn read_coordinator(topics: &StoredTopics) -> Result<Checkpoint, Error> {
-    let mut coordinator = Checkpoint::default();
-    if let Some(stored) = topics.partitions.iter().find(|it| it.topic == OFFSETS) {
-        let mut reader = topics.reader(stored);
-        while let Some(part) = reader.next_part().await.map_err(local)? {
-            coordinator = part.checkpoint.unwrap_or_default();
-        }
+    match topics.partitions.iter().find(|it| it.topic == OFFSETS) {
+        Some(stored) => read_checkpoint(topics, stored).await,
+        None => Ok(Checkpoint::default()),
     }
-    Ok(coordinator)
+}
+
+/// The state of a stored partition. It follows the records, so this reads them all.
+pub(super) async fn read_checkpoint(
+    topics: &StoredTopics,
+    stored: &StoredPartition,
+) -> Result<Checkpoint, Error> {
+    let mut checkpoint = Checkpoint::default();
+    let mut reader = topics.reader(stored);
+    while let Some(part) = reader.next_part().await.map_err(local)? {
+        checkpoint = part.checkpoint.unwrap_or_default();
+    }
+    Ok(checkpoint)
 }
 
 /// Fills one partition.

@@ -87,9 +87,17 @@ pub(crate) async fn read_offsets(
     partitions: &[BackupPartition],
 ) -> Result<Option<Checkpoint>, Error> {
     match partitions.iter().find(|it| it.topic == OFFSETS) {
-        Some(partition) => Source::new(remote, partition).checkpoint().await,
+        Some(partition) => read_present(remote, partition).await,
         None => Ok(None),
     }
+}
+
+/// The state of a partition in the cluster. None if its topic was removed.
+pub(super) async fn read_present(
+    remote: &Remote,
+    partition: &BackupPartition,
+) -> Result<Option<Checkpoint>, Error> {
+    Source::new(remote, partition).checkpoint().await
 }
 
 /// Stores the chosen partitions of `taken`, and adds them to the manifest.
@@ -486,7 +494,7 @@ pub(super) async fn find_corruption(topics: &StoredTopics) -> Result<Vec<String>
             match reader.next_part().await {
                 Ok(Some(_)) => continue,
                 Ok(None) => {}
-                Err(error @ backup::Error::Corrupt { .. }) => damaged.push(error.to_string()),
+                Err(error) if error.is_corruption() => damaged.push(error.to_string()),
                 Err(error) => return Err(local(error)),
             }
             break;

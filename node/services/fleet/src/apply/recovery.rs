@@ -38,7 +38,7 @@ impl Fleet {
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
         match change {
-            RecoveryChange::RequestPoint => self.request_point(stack, at)?,
+            RecoveryChange::RequestPoint { is_full } => self.request_point(stack, *is_full, at)?,
             RecoveryChange::Submit {
                 point,
                 stack_id,
@@ -97,12 +97,18 @@ impl Fleet {
         Ok(CommandResult::Nothing)
     }
 
-    fn request_point(&mut self, stack: &str, at: EntryContext) -> Result<(), Refused> {
+    fn request_point(
+        &mut self,
+        stack: &str,
+        is_full: bool,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
         self.known_stack(stack)?;
         self.check_not_a_copy(stack)?;
         self.check_restored(stack)?;
 
         let recovery = &mut self.stack_mut(stack).recovery;
+        recovery.wants_full |= is_full;
         if recovery.requested.replace(at.index).is_none() {
             recovery.failure = None;
         }
@@ -136,12 +142,14 @@ impl Fleet {
         let mut stopped = earlier.stopped;
         stopped.extend(self.stop_users(stack, &info.scope, at));
         let message = format!("restore of stack {stack} to point {} submitted", info.point);
+        let submitted_ms = self.view.calendar.date_ms(at.time_ms);
 
         let recovery = &mut self.stack_mut(stack).recovery;
         recovery.attempt = None;
         recovery.failure = None;
         recovery.restore = Some(Restore {
             info,
+            submitted_ms,
             skips_point: skips_point || has_mixture,
             has_mixture,
             stopped,
@@ -214,11 +222,7 @@ impl Fleet {
                 if *has_point {
                     self.record_point(stack, attempt, now_ms, at);
                 }
-                self.set_mixture(stack, true);
-                self.update_restore(stack, |info| {
-                    info.status = RestoreStatus::Writing;
-                    info.undo_point = has_point.then_some(attempt.id).or(info.undo_point);
-                });
+                self.begin_writing(stack, has_point.then_some(attempt.id), at);
             }
             (RecoveryStep::Wrote(part), Some(RestoreStatus::Writing)) => {
                 self.update_restore(stack, |info| info.done.push(part.clone()));
@@ -229,6 +233,20 @@ impl Fleet {
             _ => return refuse(Refusal::Precondition, "this step has already been taken"),
         }
         Ok(())
+    }
+
+    fn begin_writing(&mut self, stack: &str, undo_point: Option<u64>, at: EntryContext) {
+        self.set_mixture(stack, true);
+        self.update_restore(stack, |info| {
+            info.status = RestoreStatus::Writing;
+            info.undo_point = undo_point.or(info.undo_point);
+        });
+
+        let recovery = &mut self.stack_mut(stack).recovery;
+        let scope = recovery.restore.as_ref().map(|it| &it.info.scope);
+        if !matches!(scope, Some(RestoreScope::Topic(_))) {
+            recovery.rewound_at = at.index;
+        }
     }
 
     fn end_point(&mut self, stack: &str, attempt: Attempt, now_ms: u64, at: EntryContext) {
@@ -251,6 +269,7 @@ impl Fleet {
         let recovery = &mut self.stack_mut(stack).recovery;
         recovery.failure = None;
         recovery.requested.take_if(|index| *index < attempt.id);
+        recovery.wants_full &= recovery.requested.is_some();
         recovery.newest_point = Some(NewestPoint {
             id: attempt.id,
             time_ms: now_ms,
@@ -299,7 +318,10 @@ impl Fleet {
                 restore.for_each(|restore| restore.info.error = Some(error.clone()));
             }
             PointReason::BeforeRelease(_) if gives_up => self.fail_for_point(stack, &error, at),
-            PointReason::Manual if gives_up => record.recovery.requested = None,
+            PointReason::Manual if gives_up => {
+                record.recovery.requested = None;
+                record.recovery.wants_full = false;
+            }
             _ if earlier == 0 => {
                 let message = format!("restore point of stack {stack} failed: {error}");
                 self.emit("point.failed", EventSubject::default(), message, at);

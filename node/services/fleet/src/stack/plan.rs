@@ -6,6 +6,8 @@ use super::{Stack, Submission, effects, mounts};
 use crate::Fleet;
 use base::error::Refusal;
 use base::records::{Refused, refuse};
+use base::types::ServiceId;
+use scheduler::filter::{Reason, Requirements};
 use scheduler::model::Service;
 use service::Spec;
 use service::container::Bind;
@@ -139,6 +141,7 @@ pub fn rollback(fleet: &Fleet, stack: &str, to: Option<u64>) -> Result<Plan, Ref
             service
                 .dependencies
                 .retain(|link| !jobs.contains(link.service.as_str()));
+            keep_larger_sizes(fleet, &mut service.spec);
             planner.add(service);
         } else if let Some(job) = fleet.stack_service(stack, service.name()) {
             planner.keep_job(job, &service.spec);
@@ -167,6 +170,7 @@ pub fn restore(fleet: &Fleet, stack: &str, point: u64, services: &[ReleaseServic
             let mut service = service.clone();
             let links = &mut service.dependencies;
             links.retain(|link| !jobs.contains(link.service.as_str()));
+            keep_larger_sizes(fleet, &mut service.spec);
             planner.add(service);
         } else if let Some(job) = fleet.stack_service(stack, service.name())
             && job.current.spec.has_same_definition(&service.spec)
@@ -180,6 +184,29 @@ pub fn restore(fleet: &Fleet, stack: &str, point: u64, services: &[ReleaseServic
         planner.remove(old);
     }
     planner.finish()
+}
+
+/// Refuses the release of a restore if a service could not run where its local volume now is. It
+/// has no rollback, so the stack would stay down.
+pub fn check_volume_workers(fleet: &Fleet, release: &Submission) -> Result<(), Refused> {
+    for spec in release.services.iter().map(|service| &service.spec) {
+        let needs = Requirements::new(ServiceId::default(), spec);
+        let local = fleet.view.volumes.values().filter(|it| !it.is_replicated);
+        for volume in local.filter(|it| spec.uses_volume(&it.name, spec.replicas)) {
+            let worker = volume.worker.and_then(|id| fleet.view.workers.get(&id));
+            if let Some(worker) = worker
+                && let Err(reason @ Reason::Constraint(_)) = needs.matches_constraints(worker)
+            {
+                let message = format!(
+                    "service {} of this point cannot run with volume {} on {}, which {reason}: \
+                     move the volume, or restore only its files with --volume",
+                    spec.name, volume.name, worker.name
+                );
+                return refuse(Refusal::Conflict, message);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// What the release `number` has changed, compared with the last one before it that succeeded.
@@ -522,6 +549,19 @@ fn check_request(fleet: &Fleet, stack: &str, services: &[ReleaseService]) -> Res
         }
     }
     Ok(())
+}
+
+/// A local volume that was enlarged since `earlier` keeps its size. Its files may need it.
+fn keep_larger_sizes(fleet: &Fleet, earlier: &mut Spec) {
+    let limited = earlier
+        .volumes
+        .iter_mut()
+        .filter(|mount| mount.size_bytes > 0);
+    for mount in limited {
+        let volumes = fleet.view.volumes.values();
+        let own = volumes.filter(|it| !it.is_replicated && mount.can_resolve_to(&it.name));
+        mount.size_bytes = own.map(|it| it.size_bytes).fold(mount.size_bytes, u64::max);
+    }
 }
 
 /// A volume stays shared while one of the `kept` services, which the file lacks, mounts it.

@@ -28,7 +28,6 @@ use service::release::{ReleaseService, ServiceAction, ServiceChange};
 use service::restore::{
     NewestPoint, PointFailure, PointReason, RestoreInfo, RestoreScope, RestoreStatus,
 };
-use service::spec::RestartCondition;
 use service::{Spec, is_default};
 use std::collections::BTreeSet;
 
@@ -53,9 +52,16 @@ pub struct Recovery {
     /// The index of the entry that has asked for a point, until a later one is stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub requested: Option<u64>,
+    /// Whether that point must rely on no earlier one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub wants_full: bool,
     /// The newest restore. It stays after its end, for those who wait for the result.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
+    /// The index of the last entry that has let a restore write volumes or keys. They may lack the
+    /// effects of records that consumers had read before it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub rewound_at: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +85,9 @@ pub struct StackCopy {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Restore {
     pub info: RestoreInfo,
+    /// Milliseconds since the Unix epoch. Zero for a copy.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub submitted_ms: u64,
     /// Whether it takes no point of the present.
     #[serde(default, skip_serializing_if = "is_default")]
     pub skips_point: bool,
@@ -96,7 +105,9 @@ pub struct Restore {
 #[serde(rename_all = "snake_case")]
 pub enum RecoveryChange {
     /// Asks for a point now, or after the current one.
-    RequestPoint,
+    RequestPoint {
+        is_full: bool,
+    },
     /// Stops the users of the data. `stack_id` is that of the point, which a removed stack gets
     /// back. It replaces a restore in progress.
     Submit {
@@ -192,6 +203,15 @@ impl Stack {
         }
     }
 
+    /// Whether the point `id` has what a restore has since replaced. A total loss would bring the
+    /// mistake back with it.
+    fn was_restored_after(&self, id: u64) -> bool {
+        self.recovery.restore.as_ref().is_some_and(|restore| {
+            let info = &restore.info;
+            info.status != RestoreStatus::Failed && (id < info.id || info.undo_point == Some(id))
+        })
+    }
+
     /// Whether the pause after the last failure is over. It doubles from `first_ms` to `max_ms`.
     fn may_retry(&self, first_ms: u64, max_ms: u64, now_ms: u64) -> bool {
         self.recovery.failure.as_ref().is_none_or(|failure| {
@@ -222,6 +242,7 @@ impl Fleet {
         // A point in the middle of a release is of little use, but a release can pause for days.
         let is_deploying = stack.progress.is_some();
         let is_due = match stack.recovery.newest_point {
+            Some(point) if !is_deploying && stack.was_restored_after(point.id) => true,
             Some(point) if is_deploying => now_ms.abs_diff(point.time_ms) >= interval_ms / 2 * 3,
             Some(point) => now_ms.abs_diff(point.time_ms) >= interval_ms,
             None => !is_deploying || stack.current.is_some(),
@@ -264,25 +285,19 @@ impl Fleet {
     }
 
     /// Whether a release with these changes is preceded by a point, if the schedule has points.
+    /// Any service may change the data, as an application that migrates its database at startup.
     pub fn needs_point(&self, submission: &Submission, changes: &[ServiceChange]) -> bool {
         let stack = &submission.stack;
-        let is_changed = |service: &&ReleaseService| {
+        let is_changed = |service: &ReleaseService| {
             let change = changes.iter().find(|change| change.name == service.name());
             change.is_some_and(|change| change.action != ServiceAction::Started)
-        };
-        let may_change_data = |service: &ReleaseService| {
-            let spec = &service.spec;
-            let is_job = spec.restart.condition == RestartCondition::Never || service.is_job;
-            is_job && spec.schedule.is_none()
-                || spec.builtin.is_some()
-                || self.uses_data(spec, stack, &RestoreScope::Stack)
         };
 
         // The volumes of a first release may have been seeded, but that is nothing to return to.
         self.stack_services(stack).next().is_some()
             && self.has_data(stack)
             && !self.is_copy(stack)
-            && submission.written().filter(is_changed).any(may_change_data)
+            && submission.written().any(is_changed)
     }
 
     /// Whether a stack has volumes with files, or built-in services.
@@ -301,6 +316,11 @@ impl Fleet {
 
     /// Sorts the data of a stack's services, and its other volumes.
     pub fn coverage<'a>(&'a self, stack: &'a str) -> Coverage<'a> {
+        self.coverage_with(stack, &[])
+    }
+
+    /// The same, but no dump replaces one of the `required` volumes.
+    pub fn coverage_with<'a>(&'a self, stack: &'a str, required: &[String]) -> Coverage<'a> {
         let specs = Vec::from_iter(self.stack_services(stack).map(|it| &*it.current.spec));
         let mut coverage = Coverage::default();
 
@@ -315,7 +335,9 @@ impl Fleet {
                 if users.any(can_write) {
                     coverage.lacks.insert(format!("volume {name}"));
                 }
-            } else if users.any(|spec| spec.backup.is_some() && !spec.backs_up(name)) {
+            } else if !required.contains(name)
+                && users.any(|spec| spec.backup.is_some() && !spec.backs_up(name))
+            {
                 // Its owner has chosen a dump, because a copy would pause it for too long.
                 coverage.lacks.insert(format!("volume {name}"));
             } else if self.is_volume_lost(volume) {

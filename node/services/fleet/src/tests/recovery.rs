@@ -105,12 +105,14 @@ fn a_release_that_runs_a_job_waits_for_a_point_that_has_begun_after_it() {
 }
 
 #[test]
-fn a_release_without_data_and_a_rollback_wait_for_no_point() {
+fn a_change_to_any_service_waits_for_a_point_but_a_rollback_does_not() {
     let mut test = TestFleet::deployed();
     let mut services = with_database(1);
     services[0] = service("worker", 2, "serve");
     test.submit_with_point(services);
-    assert_eq!(test.settle().status, ReleaseStatus::Succeeded);
+    let attempt = test.begin_attempt();
+    test.apply_ok(step(attempt, RecoveryStep::Stored));
+    assert_eq!(test.settle().point, Some(attempt));
 
     test.submit_with_point(with_database(3));
     assert_eq!(test.roll_back_to(Some(1)).status, ReleaseStatus::Succeeded);
@@ -143,6 +145,29 @@ fn a_restore_returns_to_the_release_of_its_point_and_runs_no_job() {
     assert_eq!(test.images(), "db:1 web:1 worker:1");
     assert!(test.cluster.fleet.service("shop-migrate").is_none());
     assert!(!test.cluster.fleet.is_current_attempt(attempt));
+}
+
+#[test]
+fn a_point_follows_a_restore_at_once() {
+    let schedule = BackupSchedule {
+        point_interval_ms: Some(300_000),
+        ..BackupSchedule::default()
+    };
+    let is_due = |test: &TestFleet| {
+        test.cluster
+            .fleet
+            .is_recovery_due("shop", Some(&schedule), 0)
+    };
+
+    let mut test = TestFleet::deployed();
+    test.submit_restore(RestoreScope::Volume("shop-data".to_owned()));
+    let attempt = test.begin_writing();
+    test.apply_ok(step(attempt, RecoveryStep::Finish(None)));
+    assert!(is_due(&test));
+
+    let attempt = test.begin_attempt();
+    test.apply_ok(step(attempt, RecoveryStep::Stored));
+    assert!(!is_due(&test));
 }
 
 #[test]
@@ -364,7 +389,10 @@ fn no_service_of_a_copy_can_reach_anything_else() {
     test.refused(changed(join), "a network of others");
     let mount = |spec: &mut Spec| spec.volumes[0].volume = "shop-data".to_owned();
     test.refused(changed(mount), "a volume of others");
-    test.refused(of_copy(RecoveryChange::RequestPoint), "no restore points");
+    test.refused(
+        of_copy(RecoveryChange::RequestPoint { is_full: false }),
+        "no restore points",
+    );
     test.apply_ok(changed(|_| {}));
 }
 

@@ -16,9 +16,10 @@ mod releases;
 
 pub use plan::Plan;
 
+use super::consumers::{Topics, rewind_groups};
 use super::restore_topic::RestoreTopic;
 use super::restore_volumes::{import, is_lost};
-use super::{Repository, images, point_keys, points, reason};
+use super::{Repository, images, point_keys, reason};
 use crate::volumes::{Import, of};
 use crate::{Progress, local};
 use api_types::Call;
@@ -35,6 +36,7 @@ use api_types::volumes::{ImportRequest, VolumeInfo};
 use backup::Manifest;
 use backup::archive::find_newest;
 use backup::fetched::Until;
+use backup::manifest::parse_name;
 use base::error::{Code, Error as ApiError};
 use base::types::{ClusterId, Index};
 use client::remote::{Error, Remote};
@@ -61,6 +63,8 @@ pub struct Restored {
     pub backup: String,
     pub lost_cluster: ClusterId,
     pub new_cluster: ClusterId,
+    /// The clusters from which the lost one was restored.
+    pub former_clusters: Vec<ClusterId>,
     /// The last entry of the lost cluster that the backup or its archive had.
     pub index: Index,
     /// Whether the operator has chosen the backup, perhaps to get away from later data.
@@ -83,6 +87,7 @@ pub struct KnownStack {
     pub is_stopped: bool,
     pub is_restoring: bool,
     pub is_partly_restored: bool,
+    pub is_copy: bool,
 }
 
 pub struct TotalLoss<'a> {
@@ -90,6 +95,9 @@ pub struct TotalLoss<'a> {
     pub remote: &'a Remote,
     /// The storage of the lost one.
     pub repository: &'a Repository,
+    /// The storages from which that one descends, newest first. They have the data of which the
+    /// lost cluster had no backup of its own yet.
+    pub former: &'a [Repository],
     pub restored: &'a Restored,
     pub progress: Progress<'a>,
 }
@@ -131,13 +139,15 @@ impl TotalLoss<'_> {
         for (stack, origins) in &plan.rewinds {
             for origin in origins {
                 let (repository, manifest) = self.read(origin).await?;
-                let repository = repository.as_ref().unwrap_or(self.repository);
+                let repository = &repository;
 
-                // Topics that came from this point have its offsets already.
                 let is_later = plan.later_points.get(stack) == Some(origin);
                 let info = backup::points::info(&manifest).filter(|_| is_later);
                 let restored = info.map(|info| info.topics).unwrap_or_default();
-                points::rewind_groups(self.remote, repository, &manifest, stack, &restored).await?;
+                let topics = Topics::All {
+                    restored: &restored,
+                };
+                rewind_groups(self.remote, repository, &manifest, stack, topics).await?;
             }
         }
         Ok(())
@@ -157,7 +167,16 @@ impl TotalLoss<'_> {
         for (name, origin) in plan.volumes.clone() {
             match Box::pin(self.restore_volume(&name, &origin)).await {
                 Ok(()) => _ = plan.volumes.remove(&name),
-                Err(error) => failures.push(format!("volume {name}: {}", reason(&error))),
+                Err(error) => {
+                    let advice = origin.stack.map(|stack| {
+                        format!(
+                            "; if this point is corrupt, restore an older one of `seaworthy stack \
+                             points {stack}`"
+                        )
+                    });
+                    let advice = advice.unwrap_or_default();
+                    failures.push(format!("volume {name}: {}{advice}", reason(&error)));
+                }
             }
         }
 
@@ -216,8 +235,8 @@ impl TotalLoss<'_> {
             point_interval_ms: None,
             ..schedule.clone()
         };
-        if !plan.releases.is_empty() && self.present_schedule().await?.is_none() {
-            self.set_schedule(&without_points, variables).await?;
+        if !plan.releases.is_empty() {
+            self.reach_former_points(&without_points, variables).await?;
         }
         let failures = Box::pin(self.restore_releases(plan)).await;
 
@@ -229,6 +248,23 @@ impl TotalLoss<'_> {
             (self.progress)(&format!("the backup schedule continues in {storage}"));
         }
         Ok(failures)
+    }
+
+    /// The managers find the points of the lost cluster only through the storage of `schedule`.
+    async fn reach_former_points(
+        &self,
+        schedule: &BackupSchedule,
+        variables: &BTreeMap<String, String>,
+    ) -> Result<(), Error> {
+        match self.present_schedule().await? {
+            None => self.set_schedule(schedule, variables).await,
+            Some(present) if present.storage == schedule.storage => Ok(()),
+            Some(present) => Err(local(format!(
+                "the schedule for {} hides the lost cluster's restore points: run `seaworthy \
+                 backup schedule rm`",
+                present.storage
+            ))),
+        }
     }
 
     async fn present_schedule(&self) -> Result<Option<BackupSchedule>, Error> {
@@ -266,7 +302,7 @@ impl TotalLoss<'_> {
     /// Replaces the topics and keys of a stack with those of a point.
     async fn restore_builtins(&self, stack: &str, origin: &Origin) -> Result<(), Error> {
         let (repository, manifest) = self.read(origin).await?;
-        let repository = repository.as_ref().unwrap_or(self.repository);
+        let repository = &repository;
         let info = backup::points::info(&manifest).unwrap_or_default();
 
         for topic in &info.topics {
@@ -298,7 +334,7 @@ impl TotalLoss<'_> {
 
     async fn restore_images(&self, origin: &Origin) -> Result<(), Error> {
         let (repository, manifest) = self.read(origin).await?;
-        let storage = &repository.as_ref().unwrap_or(self.repository).storage;
+        let storage = &repository.storage;
 
         let name = Some(origin.object.clone());
         for (image, result) in images::restore(self.remote, storage, name, self.progress).await? {
@@ -320,7 +356,7 @@ impl TotalLoss<'_> {
         }
 
         let (repository, manifest) = self.read(origin).await?;
-        let repository = repository.as_ref().unwrap_or(self.repository);
+        let repository = &repository;
         let stored = manifest.consistent_volume(name);
         let stored = stored.ok_or_else(|| local(format!("{} lacks it", origin.object)))?;
 
@@ -368,16 +404,23 @@ impl TotalLoss<'_> {
         Ok(true)
     }
 
-    /// The manifest of `origin`. With that of a point, the part of the storage that has it.
-    async fn read(&self, origin: &Origin) -> Result<(Option<Repository>, Manifest), Error> {
-        let stack = origin.stack.as_ref();
-        let repository = stack.map(|stack| self.repository.of_stack(stack));
-        let storage = &repository.as_ref().unwrap_or(self.repository).storage;
-
-        let has_name = |manifest: &Manifest| manifest.object_name() == origin.object;
-        let found = find_newest(storage, self.restored.lost_cluster, has_name).await;
+    /// The manifest of `origin`, and the part of a storage that has it.
+    async fn read(&self, origin: &Origin) -> Result<(Repository, Manifest), Error> {
         let missing = || local(format!("cannot read {} in the storage", origin.object));
+        let whole = self.storages().nth(origin.storage).ok_or_else(missing)?;
+        let repository = match &origin.stack {
+            Some(stack) => whole.of_stack(stack),
+            None => whole.clone(),
+        };
+
+        let cluster = parse_name(&origin.object).ok_or_else(missing)?.cluster;
+        let has_name = |manifest: &Manifest| manifest.object_name() == origin.object;
+        let found = find_newest(&repository.storage, cluster, has_name).await;
         Ok((repository, found.map_err(local)?.ok_or_else(missing)?))
+    }
+
+    fn storages(&self) -> impl Iterator<Item = &Repository> {
+        std::iter::once(self.repository).chain(self.former)
     }
 
     fn describe(&self, manifest: &Manifest) -> String {

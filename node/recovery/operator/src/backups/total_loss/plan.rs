@@ -2,8 +2,10 @@
 
 use super::{Restored, TotalLoss};
 use crate::backups::consumers::{consuming_stacks, warn_of_other_groups};
+use crate::backups::points::find_corrupt_builtins;
 use crate::backups::restore_volumes::is_lost;
 use crate::backups::volumes::{has_lost_its_slot, is_dump, list_specs};
+use crate::backups::{Repository, reason};
 use crate::local;
 use api_types::Call;
 use api_types::operations::ListVolumes;
@@ -11,11 +13,11 @@ use api_types::volumes::VolumeInfo;
 use backup::Manifest;
 use backup::archive::manifests_of;
 use backup::points;
-use base::types::Index;
+use base::types::{ClusterId, Index};
 use client::remote::Error;
 use serde::{Deserialize, Serialize};
 use service::Spec;
-use service::restore::RestoreScope;
+use service::restore::{PointReason, RestoreScope};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,6 +56,8 @@ pub(super) struct Origin {
     /// The stack of a point. None for a backup.
     pub(super) stack: Option<String>,
     pub(super) object: String,
+    /// Zero for the storage of the lost cluster, one for that of its predecessor, and so on.
+    pub(super) storage: usize,
 }
 
 /// A backup or a restore point that the plan may use.
@@ -77,7 +81,8 @@ struct Planner<'a> {
 impl TotalLoss<'_> {
     /// The lost workers must have been removed, so that their volumes count as lost.
     pub async fn plan(&self) -> Result<Plan, Error> {
-        let candidates = self.candidates().await?;
+        let mut candidates = self.candidates().await?;
+        let warnings = Box::pin(self.skip_corrupt_points(&mut candidates)).await?;
         let listed = self.remote.list(Call::<ListVolumes>::new()).await?.0;
         let specs = list_specs(self.remote).await?;
 
@@ -87,7 +92,10 @@ impl TotalLoss<'_> {
             specs: &specs,
             candidates: &candidates,
             removals: self.later_removals().await?,
-            plan: Plan::default(),
+            plan: Plan {
+                warnings,
+                ..Plan::default()
+            },
         };
         let mut plan = planner.finish();
 
@@ -100,31 +108,81 @@ impl TotalLoss<'_> {
         Ok(plan)
     }
 
-    /// Newest first. The order is that of the log, because clocks may have been wrong.
+    /// Newest first. The order is that of the log, because clocks may have been wrong. A restored
+    /// cluster continues its log far beyond that of its predecessor.
     async fn candidates(&self) -> Result<Vec<Candidate>, Error> {
         let restored = self.restored;
-        let storage = &self.repository.storage;
         let chosen = self.read(&restored.origin()).await?.1;
+        let mut candidates = self.candidates_in(self.repository, chosen.cluster).await?;
+        candidates.retain(|candidate| {
+            candidate.origin.stack.is_some() || candidate.manifest.position() <= chosen.position()
+        });
 
-        let mut candidates = Vec::new();
-        for manifest in manifests_of(storage, chosen.cluster).await.map_err(local)? {
-            if manifest.position() <= chosen.position() {
-                candidates.push(Candidate::new(None, manifest));
-            }
-        }
-
-        for stack in points::stacks(storage).await.map_err(local)? {
-            let repository = self.repository.of_stack(&stack);
-            let listed = points::list(&repository.storage, chosen.cluster).await;
-            for manifest in listed.map_err(local)? {
-                if restored.may_use_point(&stack, &manifest) {
-                    candidates.push(Candidate::new(Some(stack.clone()), manifest));
+        for (number, former) in (1..).zip(self.former) {
+            for cluster in &restored.former_clusters {
+                match self.candidates_in(former, *cluster).await {
+                    Ok(mut older) => {
+                        older.iter_mut().for_each(|it| it.origin.storage = number);
+                        candidates.extend(older);
+                    }
+                    Err(error) => (self.progress)(&format!(
+                        "WARNING: the backups of the former cluster {cluster} are not used: {}",
+                        reason(&error)
+                    )),
                 }
             }
         }
 
-        candidates.sort_by_key(|candidate| Reverse(candidate.manifest.position()));
+        candidates.sort_by_key(|it| (it.origin.storage, Reverse(it.manifest.position())));
         Ok(candidates)
+    }
+
+    async fn candidates_in(
+        &self,
+        whole: &Repository,
+        cluster: ClusterId,
+    ) -> Result<Vec<Candidate>, Error> {
+        let backups = manifests_of(&whole.storage, cluster).await.map_err(local)?;
+        let mut candidates = Vec::from_iter(backups.into_iter().map(|it| Candidate::new(None, it)));
+
+        for stack in points::stacks(&whole.storage).await.map_err(local)? {
+            let listed = points::list(&whole.of_stack(&stack).storage, cluster).await;
+            for manifest in listed.map_err(local)? {
+                if self.restored.may_use_point(&stack, &manifest) {
+                    candidates.push(Candidate::new(Some(stack.clone()), manifest));
+                }
+            }
+        }
+        Ok(candidates)
+    }
+
+    /// The keys and topics of a later point are written before any task starts. So if they are
+    /// corrupt, their stack takes an older point, and keeps no other stack down. Returns warnings.
+    async fn skip_corrupt_points(
+        &self,
+        candidates: &mut Vec<Candidate>,
+    ) -> Result<Vec<String>, Error> {
+        let mut warnings = Vec::new();
+        let mut intact_stacks = BTreeSet::new();
+        for candidate in std::mem::take(candidates) {
+            let index = candidate.manifest.index;
+            if let Some(stack) = &candidate.origin.stack
+                && index > self.restored.index
+                && !intact_stacks.contains(stack)
+            {
+                let repository = self.repository.of_stack(stack);
+                let mut errors = find_corrupt_builtins(&repository, &candidate.manifest).await?;
+                if let Some(why) = errors.pop() {
+                    warnings.push(format!(
+                        "WARNING: stack {stack} has older data than its point {index}: {why}"
+                    ));
+                    continue;
+                }
+                intact_stacks.insert(stack.clone());
+            }
+            candidates.push(candidate);
+        }
+        Ok(warnings)
     }
 
     async fn later_removals(&self) -> Result<BTreeMap<String, Index>, Error> {
@@ -148,11 +206,19 @@ impl TotalLoss<'_> {
     }
 }
 
+impl Plan {
+    /// The stacks whose data is newer than their services, until their releases are restored.
+    pub fn waiting_stacks(&self) -> impl Iterator<Item = &str> {
+        self.releases.keys().map(String::as_str)
+    }
+}
+
 impl Restored {
     fn origin(&self) -> Origin {
         Origin {
             stack: None,
             object: self.backup.clone(),
+            storage: 0,
         }
     }
 
@@ -174,7 +240,11 @@ impl Candidate {
     fn new(stack: Option<String>, manifest: Manifest) -> Self {
         let object = manifest.object_name();
         Candidate {
-            origin: Origin { stack, object },
+            origin: Origin {
+                stack,
+                object,
+                storage: 0,
+            },
             manifest,
         }
     }
@@ -206,7 +276,31 @@ impl<'a> Planner<'a> {
                 self.add_remaining_volume(volume);
             }
         }
+        self.remove_incomplete_copies();
         self.plan
+    }
+
+    /// A copy has no restore points, and can be made again. Its removal deletes its volumes.
+    fn remove_incomplete_copies(&mut self) {
+        for (stack, _) in self.restored.stacks.iter().filter(|(_, it)| it.is_copy) {
+            let volumes = self
+                .volumes
+                .iter()
+                .filter(|it| it.stack.as_ref() == Some(stack));
+            let names = BTreeSet::from_iter(volumes.map(|volume| volume.name.clone()));
+            if names.is_disjoint(&self.plan.missing_volumes) {
+                continue;
+            }
+
+            self.plan
+                .missing_volumes
+                .retain(|name| !names.contains(name));
+            self.plan.volumes.retain(|name, _| !names.contains(name));
+            self.plan.removed_stacks.insert(stack.clone());
+            self.plan.warnings.push(format!(
+                "Stack {stack} was a copy without a backup, and is removed"
+            ));
+        }
     }
 
     /// The volumes of these stacks come back, as `stack rm` has kept them.
@@ -250,10 +344,18 @@ impl<'a> Planner<'a> {
             self.add_volume(name, source);
         }
 
+        let gives_files = source.origin == point.origin && !names.is_empty();
+        let reason = point.manifest.point.as_ref().map(|it| it.reason);
+        if reason == Some(PointReason::BeforeRestore) && (is_later || gives_files) {
+            self.plan.warnings.push(format!(
+                "WARNING: stack {stack} has the data from before its last restore: repeat that \
+                 restore, see `seaworthy stack points {stack}`"
+            ));
+        } else if gives_files && !is_later {
+            self.warn_of_older_data(stack, point);
+        }
         if is_later {
             self.add_later_point(stack, point);
-        } else if source.origin == point.origin && !names.is_empty() {
-            self.warn_of_older_data(stack, point);
         }
 
         // A later release brings its images along.
