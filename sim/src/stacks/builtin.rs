@@ -7,6 +7,10 @@
 //! - `builtin_not_undone`: a key or record is there that is newer than the restored point.
 //! - `builtin_unreachable`: a container cannot use them after the faults.
 
+mod consumer;
+
+pub(crate) use consumer::Consumer;
+
 use crate::cluster::Cluster;
 use crate::env::task::{JoinHandle, spawn};
 use crate::run::ending::{Attempt, Ending, Workload, eventually};
@@ -24,6 +28,7 @@ use madsim::time::{sleep, timeout};
 use rt::Stream;
 use scenarios::{Failure, failure};
 use serde_json::{Value, json};
+use service::restore::RestoreScope;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -57,17 +62,24 @@ pub(crate) struct App {
     origin: &'static str,
     /// Chooses the container, and makes values unique.
     connections: Cell<usize>,
+    /// The only container that it uses, if there is such a limit.
+    container: Option<Arc<Server>>,
     written: RefCell<Written>,
     /// All values that were ever acknowledged.
-    history: RefCell<BTreeSet<String>>,
+    history: RefCell<Written>,
 }
 
 /// What a stack must have, and what it must not have.
 #[derive(Clone, Default)]
 pub(crate) struct Written {
-    keys: BTreeSet<String>,
-    records: BTreeSet<String>,
-    /// Keys and records that a restore has taken back.
+    keys: Values,
+    records: Values,
+}
+
+#[derive(Clone, Default)]
+struct Values {
+    acknowledged: BTreeSet<String>,
+    /// Those that a restore has taken back.
     undone: BTreeSet<String>,
 }
 
@@ -127,6 +139,7 @@ impl App {
             stack,
             origin: stack,
             connections: Cell::default(),
+            container: None,
             written: RefCell::default(),
             history: RefCell::default(),
         }
@@ -141,6 +154,14 @@ impl App {
         }
     }
 
+    /// A client whose requests all come from one of the present containers. They are not audited.
+    fn in_one_container(&self) -> Option<Self> {
+        Some(App {
+            container: Some(self.containers(None).pop()?),
+            ..App::new(&self.cluster, self.stack)
+        })
+    }
+
     pub(crate) fn written(&self) -> Written {
         self.written.borrow().clone()
     }
@@ -150,17 +171,26 @@ impl App {
         self.connections.get()
     }
 
-    /// Follows the restore of a point that has `written`, and no value after `last_number`.
-    pub(crate) fn rewind(&self, written: &Written, last_number: usize) {
+    /// Follows the restore of a point that has the values `then`, and none after `last_number`. A
+    /// filter for keys or a topic must cover all of them.
+    pub(crate) fn rewind(&self, then: &Written, last_number: usize, scope: &RestoreScope) {
         let number_of = |value: &str| value.split([':', ' ']).nth(1)?.parse::<usize>().ok();
-        let history = self.history.borrow();
-        let later = history
-            .iter()
-            .filter(|it| number_of(it) > Some(last_number));
+        let rewound = |then: &Values, history: &Values| {
+            let all = history.acknowledged.iter();
+            let later = all.filter(|it| number_of(it) > Some(last_number));
+            let mut values = then.clone();
+            values.undone.extend(later.cloned());
+            values
+        };
 
-        let mut written = written.clone();
-        written.undone.extend(later.cloned());
-        self.written.replace(written);
+        let history = self.history.borrow();
+        let mut written = self.written.borrow_mut();
+        if matches!(scope, RestoreScope::Stack | RestoreScope::KeyPrefix(_)) {
+            written.keys = rewound(&then.keys, &history.keys);
+        }
+        if matches!(scope, RestoreScope::Stack | RestoreScope::Topic(_)) {
+            written.records = rewound(&then.records, &history.records);
+        }
     }
 
     async fn run(self: Rc<Self>, done: Arc<AtomicBool>) {
@@ -174,12 +204,12 @@ impl App {
     pub(crate) async fn audit(&self) -> Result<(), Failure> {
         let unreachable = |what: &str| failure!("builtin_unreachable: {what} of {}", self.stack);
         let keys = self.read_keys().await.ok_or_else(|| unreachable("etcd"))?;
-        let records = self
-            .read_records()
-            .await
-            .ok_or_else(|| unreachable("kafka"))?;
+        let records = self.read_records(0).await;
+        let records = records.ok_or_else(|| unreachable("kafka"))?;
+        let records = BTreeSet::from_iter(records.into_iter().map(|(_, value)| value));
+
         let written = self.written();
-        for (found, acknowledged) in [(keys, &written.keys), (records, &written.records)] {
+        for (found, values) in [(keys, &written.keys), (records, &written.records)] {
             let own = format!("{}:", self.origin);
             if let Some(other) = found.iter().find(|value| !value.starts_with(&own)) {
                 self.cluster.recorder.fail(failure!(
@@ -187,10 +217,10 @@ impl App {
                     "builtin_shared: {own} reads {other}"
                 ));
             }
-            if let Some(lost) = acknowledged.difference(&found).next() {
+            if let Some(lost) = values.acknowledged.difference(&found).next() {
                 return Err(failure!("builtin_lost: {lost}"));
             }
-            if let Some(later) = written.undone.intersection(&found).next() {
+            if let Some(later) = values.undone.intersection(&found).next() {
                 return Err(failure!("builtin_not_undone: {later}"));
             }
         }
@@ -199,10 +229,12 @@ impl App {
 
     /// The containers of its stack on `host`, or on any machine.
     pub(crate) fn containers(&self, host: Option<&str>) -> Vec<Arc<Server>> {
+        let only = self.container.as_ref();
         let mut servers = self.cluster.traffic.servers();
         servers.retain(|server| {
             server.program.assignment.spec.stack.as_deref() == Some(self.stack)
                 && host.is_none_or(|host| server.host() == host)
+                && only.is_none_or(|only| Arc::ptr_eq(only, server))
         });
         servers
     }
@@ -225,8 +257,9 @@ impl App {
             .recorder
             .sometimes("a container wrote to the built-in etcd");
         let value = format!("{value} at {key}");
-        self.history.borrow_mut().insert(value.clone());
-        self.written.borrow_mut().keys.insert(value);
+        for written in [&self.history, &self.written] {
+            written.borrow_mut().keys.acknowledged.insert(value.clone());
+        }
         Some(())
     }
 
@@ -294,7 +327,7 @@ impl App {
     pub(crate) async fn produce(&self, host: Option<&str>) -> Option<()> {
         let value = format!("{}:{}", self.stack, self.connections.get());
         self.produce_value(host, value.clone().into()).await?;
-        self.note_record(value);
+        self.note_record(&value);
         Some(())
     }
 
@@ -314,16 +347,18 @@ impl App {
             };
             Self::append(stream, value.clone().into()).await?;
         }
-        self.note_record(value);
+        self.note_record(&value);
         Some(())
     }
 
-    fn note_record(&self, value: String) {
+    fn note_record(&self, value: &str) {
         self.cluster
             .recorder
             .sometimes("a container wrote to the built-in Kafka");
-        self.history.borrow_mut().insert(value.clone());
-        self.written.borrow_mut().records.insert(value);
+        for written in [&self.history, &self.written] {
+            let records = &mut written.borrow_mut().records;
+            records.acknowledged.insert(value.to_owned());
+        }
     }
 
     /// The record is not audited.
@@ -355,9 +390,10 @@ impl App {
         (response.responses.first()?.name == TOPIC).then_some(())
     }
 
-    async fn read_records(&self) -> Option<BTreeSet<String>> {
+    /// The offsets and values of all records from `fetch_offset` on.
+    async fn read_records(&self, mut fetch_offset: i64) -> Option<Vec<(i64, String)>> {
         let (mut stream, _) = self.connect_to_leader(None).await?;
-        let (mut values, mut fetch_offset) = (BTreeSet::new(), 0);
+        let mut values = Vec::new();
         loop {
             let partition = FetchPartition {
                 fetch_offset,
@@ -387,20 +423,29 @@ impl App {
             }
             for (header, batch) in stream_log::batch::split(&batches) {
                 fetch_offset = header.next_offset();
-                for (_, record) in records::decode(&Bytes::copy_from_slice(batch)).ok()? {
-                    values.insert(String::from_utf8_lossy(&record.value?).into_owned());
+                for (offset, record) in records::decode(&Bytes::copy_from_slice(batch)).ok()? {
+                    let value = String::from_utf8_lossy(&record.value?).into_owned();
+                    values.push((offset, value));
                 }
             }
         }
     }
 }
 
-/// None also if the response has an error.
 async fn call<R: Wire>(stream: &mut Stream, key: i16, request: &impl Wire) -> Option<R> {
-    const VERSION: i16 = 7;
-    let mut out = Writer::new(VERSION, false);
+    call_in(7, stream, key, request).await
+}
+
+/// `version` must be one without tagged fields. None also if the response has an error.
+async fn call_in<R: Wire>(
+    version: i16,
+    stream: &mut Stream,
+    key: i16,
+    request: &impl Wire,
+) -> Option<R> {
+    let mut out = Writer::new(version, false);
     Wire::write(&key, &mut out);
-    Wire::write(&VERSION, &mut out);
+    Wire::write(&version, &mut out);
     Wire::write(&0_i32, &mut out);
     Wire::write(&"app".to_owned(), &mut out);
     Wire::write(request, &mut out);
@@ -408,7 +453,7 @@ async fn call<R: Wire>(stream: &mut Stream, key: i16, request: &impl Wire) -> Op
     stream.write_all(&out.bytes).await.ok()?;
     let mut bytes = vec![0_u8; stream.read_u32().await.ok()? as usize];
     stream.read_exact(&mut bytes).await.ok()?;
-    let mut body = Reader::new(Bytes::from(bytes).slice(4..), VERSION, false);
+    let mut body = Reader::new(Bytes::from(bytes).slice(4..), version, false);
     <R as Wire>::read(&mut body)
         .ok()
         .filter(|response| response.error_code() == 0)

@@ -6,6 +6,7 @@
 //!
 //! - `point_differs`: a volume of a listed point never had those files while the point was taken.
 //! - `builtin_lost`, `builtin_not_undone`, `volume_data_lost`: the data differs after a restore.
+//! - `consumer_skips`: its consumer has missed a record. Some restores have a filter.
 //! - `restore_starts_task`: a task was created on data that is partly restored.
 //! - `restore_differs`: the release of a restore is not that of its point.
 //! - `release_without_point`: a release has changed the database before a point was stored.
@@ -13,7 +14,7 @@
 mod copies;
 
 use super::backups::read_files;
-use super::builtin::{App, Written};
+use super::builtin::{App, Consumer, Written};
 use crate::cluster::operator::{self, HOST};
 use crate::cluster::{Cluster, locked};
 use crate::env::task::{JoinHandle, spawn};
@@ -68,6 +69,11 @@ volumes:
   data: {x-replicated: @REPLICATED}
   log: {x-replicated: @REPLICATED}
 ";
+const FILTERS: [&str; 3] = [
+    "--volume shop-data",
+    "--topic _stack.shop.kafka.orders",
+    "--key-prefix _stack/shop/etcd/",
+];
 const TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUTS: &str = "--timeout 1500ms --wait-timeout 3s";
 /// How often the model looks at the state. Its bounds are less strict by this time.
@@ -84,6 +90,8 @@ pub(crate) struct Restores {
 struct Run {
     cluster: Cluster,
     app: App,
+    /// Only the runs with a consumer have restores with a filter.
+    consumer: Option<Consumer>,
     storage: MemoryStorage,
     rng: RefCell<Salted>,
     edit: Cell<u32>,
@@ -93,6 +101,7 @@ struct Run {
     /// The last restore that has begun to write.
     rewound: Cell<u64>,
     has_restored: Cell<bool>,
+    has_restored_part: Cell<bool>,
     has_schedule: Cell<bool>,
     /// Whether the operator makes copies. It ends when they have been checked.
     makes_copies: Cell<bool>,
@@ -117,16 +126,19 @@ struct Judged {
 
 impl Restores {
     pub(crate) async fn start(cluster: &Cluster, done: &Arc<AtomicBool>) -> Result<Self, Failure> {
+        let mut rng = cluster.world.stream("restores");
         let run = Rc::new(Run {
             cluster: cluster.clone(),
             app: App::new(cluster, STACK),
             storage: MemoryStorage::new(cluster.world.stream("restores.storage")),
-            rng: cluster.world.stream("restores").into(),
+            consumer: rng.random_bool(0.5).then(Consumer::default),
+            rng: rng.into(),
             edit: Cell::default(),
             bounds: RefCell::default(),
             judged: Arc::default(),
             rewound: Cell::default(),
             has_restored: Cell::default(),
+            has_restored_part: Cell::default(),
             has_schedule: Cell::new(true),
             makes_copies: Cell::default(),
         });
@@ -214,6 +226,9 @@ impl Run {
         self.write_record("row".into());
         timeout(TIMEOUT, self.app.put(None)).await.ok();
         timeout(TIMEOUT, self.app.produce(None)).await.ok();
+        if let Some(consumer) = self.consumer.as_ref().filter(|_| self.draw(0..2) == 0) {
+            timeout(TIMEOUT, consumer.poll(&self.app)).await.ok();
+        }
     }
 
     /// Any command may fail, because of the faults or because of an earlier one.
@@ -231,6 +246,7 @@ impl Run {
                     self.command(&format!("stack backup {STACK} {TIMEOUTS}"))
                         .await
                 }
+                7..10 if self.consumer.is_some() => self.restore_part(TIMEOUTS).await,
                 5..10 => self.restore_any(TIMEOUTS).await,
                 10 => self.interrupt_restore().await,
                 _ => self.command(&format!("stack rm {STACK} {TIMEOUTS}")).await,
@@ -266,6 +282,12 @@ impl Run {
             "stack restore {STACK} --point {point} --yes {flags}"
         ))
         .await
+    }
+
+    async fn restore_part(&self, flags: &str) -> Result<(), Failure> {
+        edit_of(&newest(&self.cluster).fleet).ok_or("restore_fails: the stack was removed")?;
+        let filter = FILTERS[self.draw(0..FILTERS.len() as u64) as usize];
+        self.restore_any(&format!("{filter} {flags}")).await
     }
 
     async fn interrupt_restore(&self) -> Result<(), Failure> {
@@ -308,6 +330,10 @@ impl Run {
             self.write_once().await;
             self.restore_any("--wait-timeout 60s").await?;
         }
+        if self.consumer.is_some() && !self.has_restored_part.get() {
+            self.write_once().await;
+            self.restore_part("--wait-timeout 60s").await?;
+        }
         if self.makes_copies.get() {
             self.settle_copies().await?;
             self.makes_copies.set(false);
@@ -318,6 +344,11 @@ impl Run {
             self.has_schedule.set(false);
         }
 
+        if let Some(consumer) = &self.consumer {
+            let audited = timeout(4 * TIMEOUT, consumer.audit(&self.app)).await;
+            let audited = audited.ok().flatten();
+            audited.ok_or("builtin_unreachable: no response to the consumer")?;
+        }
         let audited = timeout(4 * TIMEOUT, self.app.audit()).await;
         audited.map_err(|_| "builtin_unreachable: no response")?
     }
@@ -423,14 +454,15 @@ impl Run {
 
     /// No container runs from the first write of a restore until its release.
     fn follow_restore(&self, restore: &RestoreInfo, before: &Bounds) {
-        assert_eq!(
-            restore.scope,
-            RestoreScope::Stack,
-            "the operator restores all"
-        );
         let recorder = &self.cluster.recorder;
-        if restore.status == RestoreStatus::Succeeded && !self.has_restored.replace(true) {
-            recorder.sometimes("a stack was restored");
+        if restore.status == RestoreStatus::Succeeded {
+            let (has_restored, event) = match restore.scope {
+                RestoreScope::Stack => (&self.has_restored, "a stack was restored"),
+                _ => (&self.has_restored_part, "a part of a stack was restored"),
+            };
+            if !has_restored.replace(true) {
+                recorder.sometimes(event);
+            }
         }
         if restore.error.is_some() {
             recorder.sometimes("a restore was interrupted while it wrote");
@@ -449,7 +481,8 @@ impl Run {
 
         let target = &bounds[&restore.point];
         let last_number = target.last_number.expect("the point has ended");
-        self.app.rewind(&target.written, last_number);
+        self.app
+            .rewind(&target.written, last_number, &restore.scope);
     }
 
     fn present(&self) -> Bounds {

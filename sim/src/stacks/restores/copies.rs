@@ -10,6 +10,7 @@ use super::{Judged, Run, STACK, TIMEOUT, TIMEOUTS};
 use crate::workers::newest;
 use madsim::time::timeout;
 use scenarios::{Failure, failure};
+use service::restore::RestoreScope;
 use state::ClusterState;
 use std::collections::BTreeMap;
 use workloads::stacks::TRIAL;
@@ -43,7 +44,7 @@ impl Run {
         let bounds = self.bounds.borrow()[&point].clone();
         let copy = self.app.copied_to(COPY);
         let last_number = bounds.last_number.expect("the point has ended");
-        copy.rewind(&bounds.written, last_number);
+        copy.rewind(&bounds.written, last_number, &RestoreScope::Stack);
         let audited = timeout(4 * TIMEOUT, copy.audit()).await;
         if let Err(failure) = audited.map_err(|_| "builtin_unreachable: no response")? {
             // Another attempt would make another copy, and could hide this.
