@@ -182,7 +182,8 @@ def test_every_restore_point_under_load_undoes_a_dropped_table(cluster, name, ki
     database = DATABASES[name]
     database.start(cluster, {"x-replicated": kind == "replicated"})
     os.mkdir("points")
-    cluster.cli(f"backup schedule set --storage {os.path.abspath('points')} --every 30s --keep-last 5 --keep-daily 0s")
+    schedule = f"backup schedule set --storage {os.path.abspath('points')} --keep-last 5 --keep-daily 0s"
+    cluster.cli(f"{schedule} --every 30s")
     for number in range(RESTORES):
         if number % 6 == 1:
             cut_power_during(cluster, "stack backup bank")
@@ -192,8 +193,12 @@ def test_every_restore_point_under_load_undoes_a_dropped_table(cluster, name, ki
         def with_restic(source, target):
             import_files(cluster, restic.unpack(source, "points", flags=f"--stack bank --point {point}"), target)
 
+        # restic cannot follow the data that a prune moves, so the schedule pauses after one.
         if number % 6 == 2:
+            cluster.cli(f"{schedule} --every 6h")
+            cluster.cli("backup schedule run")
             database.check_copy(cluster, number, commits, with_restic)
+            cluster.cli(f"{schedule} --every 30s")
 
         database.sql(cluster, "bank-db", "drop table history;")
         if number % 6 == 4:

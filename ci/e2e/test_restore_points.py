@@ -135,6 +135,42 @@ def test_a_filter_restores_one_object_and_consumers_skip_nothing(cluster, storag
     assert len(shop.run("kcat -b kafka -C -t orders -e -q").split()) == 10
 
 
+def test_consumers_skip_nothing_when_a_filter_brings_back_what_a_restore_has_undone(cluster, storage):
+    shop = Shop(cluster, "shop")
+    shop.apply(1)
+    shop.produce(1, 10)
+    early = shop.back_up()
+    shop.produce(11, 20)
+    late = shop.back_up()
+
+    # The new records have the offsets of 11 to 15, which this volume has seen.
+    shop.restore(f"--point {early}")
+    shop.produce(21, 25)
+    shop.restore(f"--point {late} --volume shop-data")
+    until("the consumer reads the new records", lambda: shop.rows() == [*range(1, 26)], 60)
+
+    # The offsets of this topic are ahead of the volume.
+    shop.restore(f"--point {early}")
+    shop.restore(f"--point {late} --topic _stack.shop.kafka.orders")
+    until("the consumer reads the old records", lambda: shop.rows() == [*range(1, 21)], 60)
+
+
+def test_a_restore_takes_back_the_first_offset_of_a_group_and_the_settings_of_a_topic(cluster, storage):
+    shop = Shop(cluster, "shop")
+    shop.apply(1)
+    shop.run("seq 10 | kcat -b kafka -P -t mails")
+    point = shop.back_up()
+
+    read = "kcat -b kafka -q -e -G mailer -X auto.offset.reset=earliest mails"
+    assert len(shop.run(read).split()) == 10
+    shop.restore(f"--point {point}")
+    assert len(shop.run(read).split()) == 10
+
+    cluster.cli("topic set _stack.shop.kafka.mails retention.ms=1000")
+    shop.restore(f"--point {point}")
+    assert "retention.ms" not in cluster.json("topic inspect _stack.shop.kafka.mails")["settings"]
+
+
 def test_a_removed_stack_returns_although_the_leader_loses_power(cluster, storage):
     shop = Shop(cluster, "shop", replicated=True)
     shop.apply(1)
@@ -182,6 +218,79 @@ def test_nothing_changes_without_a_point_unless_a_flag_says_so(cluster, storage)
     shop.restore("")
 
 
+def test_the_point_before_a_restore_has_a_volume_that_a_dump_has_replaced(cluster, storage):
+    def apply(**keys):
+        app = {"image": "clients", "command": ["sleep", "1d"], "stop_grace_period": "1s",
+               "volumes": ["data:/data", "dump:/dump"], **keys}
+        cluster.apply(json.dumps({"name": "shop", "services": {"app": app}, "volumes": {"data": {}, "dump": {}}}))
+
+    shop = Shop(cluster, "shop")
+    apply()
+    point = shop.back_up()
+    apply(**{"x-backup": {"command": "true", "paths": ["/dump"]}})
+    shop.run("touch /data/precious")
+
+    undo = shop.restore(f"--point {point}").split("--point")[-1].strip()
+    assert shop.run("ls /data") == ""
+    shop.restore(f"--point {undo}")
+    assert shop.run("ls /data") == "precious"
+
+
+def test_a_corrupt_point_is_reported_changes_nothing_and_is_repaired(cluster, storage):
+    shop = Shop(cluster, "shop")
+    shop.apply(1)
+    shop.run("head -c 3000000 /dev/urandom > /data/large")
+    point = shop.back_up()
+    shop.run("rm /data/large")
+    cluster.cli("backup schedule run")
+    max(storage.glob("stacks/shop/volumes/*/*/data/*/*"), key=lambda pack: pack.stat().st_size).unlink()
+
+    verify = f"backup verify --storage {storage}"
+    code, output = cluster["m1"].try_cli(verify)
+    assert code == 7 and "stack backup shop --full" in output, output
+    code, output = cluster["m1"].try_cli(f"stack restore shop --point {point} --yes")
+    assert code != 0 and "its data is unchanged" in output, output
+    shop.produce(1, 1)
+
+    shop.run("head -c 3000000 /dev/urandom > /data/large")
+    shop.back_up()
+    max(storage.glob("stacks/shop/volumes/*/*/data/*/*"), key=lambda pack: pack.stat().st_size).unlink()
+    cluster.cli("stack backup shop --full")
+    cluster.cli(verify)
+
+    # Later points do not inherit a corrupt release.
+    for definition in storage.glob("stacks/shop/points/*.definition_*"):
+        definition.write_bytes(definition.read_bytes()[::-1])
+    shop.restore(f"--point {shop.back_up()}")
+
+    # Points cannot replace a lost cluster without a backup.
+    for backup in storage.glob("*.backup.enc"):
+        backup.unlink()
+    shop.back_up()
+    until("there is a backup again", lambda: any(storage.glob("*.backup.enc")), 30)
+
+
+def test_a_restore_keeps_a_larger_size_limit_and_the_data_that_a_removal_has_left(cluster, storage):
+    def apply(size):
+        app = {"image": "clients", "command": ["sleep", "1d"], "stop_grace_period": "1s", "volumes": ["data:/data"]}
+        volumes = {"data": {"driver_opts": {"size": size}}}
+        cluster.apply(json.dumps({"name": "shop", "services": {"app": app}, "volumes": volumes}))
+
+    shop = Shop(cluster, "shop")
+    apply("32M")
+    point = shop.back_up()
+    cluster.cli("volume resize shop-data 128MiB")
+    apply("128M")
+    shop.run("head -c 50000000 /dev/urandom > /data/large")
+    shop.restore(f"--point {point}")
+
+    shop.run("touch /data/newer")
+    cluster.cli("stack rm shop")
+    cluster.cli("stack restore shop --dry-run", "--keep-data", seconds=30)
+    shop.restore(f"--point {point} --keep-data")
+    assert shop.run("ls /data") == "newer"
+
+
 def test_points_belong_to_the_stack_and_not_to_its_name(cluster, storage):
     def with_new_key(user):
         key = cluster.json(f"api-key create {user} --grant operate:stack/shop")["key"]
@@ -198,6 +307,13 @@ def test_points_belong_to_the_stack_and_not_to_its_name(cluster, storage):
     assert code != 0 and "has no restore point" in output, output
     code, output = first_team(f"stack restore shop --point {point} --yes")
     assert code == 0, output
+
+    # This point has the data of the removed stack, but no service to check permissions for.
+    undo = output.split("--point")[-1].strip()
+    key = cluster.json("api-key create ci --grant operate:service/shop- --grant operate:stack/mine")["key"]
+    for flags in "--yes", "--as mine":
+        code, output = shell(f"SEAWORTHY_API_KEY={key} {cluster['m1'].command} stack restore shop --point {undo} {flags}")
+        assert code != 0 and "permission denied" in output, output
 
 
 @pytest.mark.parametrize("kind", ["local", "replicated"])

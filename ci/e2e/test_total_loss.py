@@ -325,6 +325,54 @@ def test_an_image_that_was_uploaded_after_the_backup_comes_back(new_cluster):
     cluster.cli("service exec s-app -- sleep 0", seconds=60)
 
 
+def test_two_losses_bring_back_no_undone_mistake_and_no_copy_but_a_removed_stacks_volume(new_cluster, spare):
+    cluster = new_cluster(size=1)
+    shop, gone = Shop(cluster), Shop(cluster, "gone")
+    for stack in shop, gone:
+        stack.apply()
+        stack.run("echo good > /files/state")
+    schedule(cluster)
+    point = cluster.json("stack backup shop")["id"]
+    cluster.cli("stack backup gone")
+    cluster.cli("stack rm gone")
+    cluster.cli("stack restore shop --as copy")
+
+    shop.run("echo bad > /files/state")
+    cluster.cli(f"stack restore shop --point {point} --yes")
+    until("a point follows", lambda: cluster.json("stack points shop")["points"][-1]["reason"] == "periodic", 30)
+    cluster.cli("backup schedule run")
+
+    m1 = cluster["m1"]
+    m1.wipe()
+    output = m1.boot(RESTORE)
+    assert "FAILED" not in output and "Stack copy was a copy" in output, output
+    assert shop.run("cat /files/state") == "good"
+    cluster.cli("backup schedule run")
+
+    m1.wipe()
+    (successor,) = Path("backups/restored").iterdir()
+    output = m1.boot(RESTORE.replace("backups", str(successor)))
+    assert "FAILED" not in output, output
+    gone.apply()
+    assert [stack.run("cat /files/state") for stack in (shop, gone)] == ["good", "good"]
+
+
+def test_a_stack_with_a_corrupt_point_takes_an_older_one(new_cluster, spare):
+    cluster = new_cluster(size=1)
+    shop = Shop(cluster)
+    shop.apply()
+    schedule(cluster)
+    for mode in "old", "new":
+        shop.run(f"etcdctl put mode {mode}")
+        cluster.cli("stack backup shop")
+
+    keys = max(Path("backups").glob("stacks/shop/points/*.keys_*"))
+    keys.write_bytes(keys.read_bytes()[::-1])
+    cluster["m1"].wipe()
+    assert "stack shop has older data than its point" in cluster["m1"].boot(RESTORE)
+    assert shop.run("etcdctl get mode").split() == ["mode", "old"]
+
+
 def test_a_point_after_a_key_rotation_comes_back(new_cluster, spare):
     cluster = new_cluster(size=1)
     shop = Shop(cluster)

@@ -79,6 +79,33 @@ def test_a_postgresql_migration_is_stopped_by_its_trial_or_undone_afterwards(clu
     assert neighbour.tasks() == tasks
 
 
+def test_a_trial_is_not_green_for_what_it_has_not_checked(cluster, storage):
+    def apply(migration=None, mounts=(), flags=""):
+        common = {"image": "clients", "volumes": ["data:/data"], "stop_grace_period": "1s"}
+        check = {"test": ["CMD-SHELL", "[ ! -e /data/broken ]"], "interval": "5s", "retries": 2}
+        services = {"web": {**common, "command": ["sleep", "1d"], "healthcheck": check}}
+        volumes = {"data": {}, **{name: {"external": True} for name in mounts}}
+        if migration:
+            services["migrate"] = {**common, "command": ["sh", "-c", migration],
+                                   "volumes": ["data:/data", *(f"{name}:/{name}" for name in mounts)]}
+            services["web"]["depends_on"] = {"migrate": {"condition": "service_completed_successfully"}}
+        Path("app.yaml").write_text(json.dumps({"name": "app", "services": services, "volumes": volumes}))
+        return cluster["m1"].try_cli(f"apply -f app.yaml --wait {'--trial' if migration else ''} {flags}")
+
+    # The first migration needs the volume that `web` has had to itself.
+    for migration in None, "true":
+        code, output = apply(migration)
+        assert code == 0, output
+
+    code, output = apply("touch /data/broken", flags="--wait-timeout 30s")
+    assert code != 0 and "app-trial-web is not healthy" in output, output
+
+    cluster.cli(f"volume create legacy --node {cluster.json('volume inspect app-data')['node']}")
+    cluster.cli("volume import legacy --empty")
+    code, output = apply("ls /legacy", ["legacy"])
+    assert code != 0 and "restore points lack volume legacy" in output, output
+
+
 def test_a_copy_has_the_data_of_its_point_and_leaves_nothing(cluster, storage):
     shop = Shop(cluster, "shop")
     shop.apply(1)
