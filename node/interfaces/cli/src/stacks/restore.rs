@@ -18,6 +18,8 @@ use std::time::Duration;
 
 /// The manager reads the backup storage before it responds.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long a restore with a filter waits for the services that it has stopped.
+const START_WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) async fn points(stack: &str, remote: &Remote) -> Result<CommandOutput, Error> {
     let (response, json) = patient(remote).call(of_stack::<ListPoints>(stack)).await?;
@@ -174,15 +176,23 @@ pub(super) async fn restore(
     Ok(CommandOutput::new(json!(restore), text))
 }
 
-/// After a restore with a filter, the stopped services start again without a release.
+/// After a restore with a filter, the stopped services start again without a release. One may still
+/// lack another volume, which the operator restores next, so the wait is short.
 async fn wait_for_users(
     names: &[String],
     deadline: Instant,
     remote: &Remote,
     context: &Context,
 ) -> Result<(), Error> {
+    let given_up = remote.clock.now().plus(START_WAIT_MAX);
     for name in names {
-        match Box::pin(wait_until_ready(name, deadline, remote, context)).await {
+        let waiting = wait_until_ready(name, deadline.min(given_up), remote, context);
+        match Box::pin(waiting).await {
+            Err(_) if given_up < deadline && remote.clock.now() >= given_up => {
+                context.note(&format!(
+                    "{name} does not run yet: see `seaworthy service explain {name}`"
+                ));
+            }
             // The restore has removed the one-off runs.
             Err(error) if Exit::of(&error) == Exit::NotFound => {}
             result => result?,
