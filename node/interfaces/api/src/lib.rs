@@ -114,6 +114,7 @@ struct Api {
     closing: CancellationToken,
     /// Used to read task output from workers.
     dialer: Dialer,
+    worker_connections: volumes::connections::WorkerConnections,
     /// Permits for plans and predictions: each uses a processor for up to seconds.
     plan_permits: Arc<Semaphore>,
     port: Port,
@@ -171,6 +172,7 @@ pub fn serve(
         process: env.process.clone(),
         node_header: signature,
         token_rng: Mutex::new(rng),
+        worker_connections: Default::default(),
         unauthorized_at: Mutex::new(None),
         audit: access::audit::Recorder::default(),
         diagnostics: cluster::diagnostics::Diagnostics::new(env),

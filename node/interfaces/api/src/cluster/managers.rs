@@ -97,11 +97,11 @@ async fn ask(api: &Api, address: &str) -> Result<HealthAnswer, String> {
 
 async fn request_health(api: &Api, address: &str) -> Result<bytes::Bytes, String> {
     let env = &api.dialer;
-    let connection = Connection::open(&env.net, &env.tasks, address).await?;
+    let mut connection = Connection::open(&env.net, &env.tasks, address).await?;
     let request = request::build(address, Call::<ShowHealth>::new().into_parts(), None);
     let request = request.map_err(|error| error.message)?;
     // An unhealthy manager sends its reasons with the status 503.
-    Ok(exchange(connection, request, RESPONSE_BYTES_MAX)
+    Ok(exchange(&mut connection, request, RESPONSE_BYTES_MAX)
         .await?
         .body)
 }

@@ -37,6 +37,19 @@ pub(crate) struct WorkerRequest {
     pub(crate) body: Bytes,
 }
 
+impl WorkerRequest {
+    pub(crate) async fn send(
+        self,
+        connection: &mut Connection,
+        address: &str,
+    ) -> Result<NodeResponse, String> {
+        let head = self.head.header(http::header::HOST, address);
+        let request = head.body(Outgoing::new(self.body));
+        let request = request.map_err(|error| error.to_string())?;
+        exchange(connection, request, PAGE_BYTES_MAX).await
+    }
+}
+
 /// The clusters to which a worker may belong that gets a request.
 pub(crate) enum Clusters {
     Own,
@@ -160,12 +173,19 @@ pub(crate) async fn ask(
 ) -> Result<NodeResponse, Error> {
     let address = address_of(fleet, worker);
     let asking = async {
-        let connection = connect(api, Expected::Worker(worker), address, clusters).await?;
-        let head = request.head.header(http::header::HOST, address);
-        let request = head.body(Outgoing::new(request.body));
-        let request = request.map_err(|error| error.to_string())?;
-        exchange(connection, request, PAGE_BYTES_MAX).await
+        let mut connection = connect(api, Expected::Worker(worker), address, clusters).await?;
+        request.send(&mut connection, address).await
     };
+    await_response(api, fleet, worker, asking).await
+}
+
+/// Returns the response that `asking` gets from a worker, if that is a success, and in time.
+pub(crate) async fn await_response(
+    api: &Api,
+    fleet: &Fleet,
+    worker: WorkerId,
+    asking: impl Future<Output = Result<NodeResponse, String>>,
+) -> Result<NodeResponse, Error> {
     match api.clock.timeout(WORKER_TIMEOUT, asking).await {
         Ok(Ok(response)) => check(&fleet.view.worker_name(worker), response),
         Ok(Err(reason)) => Err(worker_unreachable(fleet, worker, &reason)),
@@ -174,7 +194,7 @@ pub(crate) async fn ask(
 }
 
 /// Empty for a worker that was removed.
-fn address_of(fleet: &Fleet, worker: WorkerId) -> &str {
+pub(crate) fn address_of(fleet: &Fleet, worker: WorkerId) -> &str {
     let details = fleet.worker_details.get(&worker);
     details.map_or("", |details| &details.address)
 }
@@ -192,7 +212,7 @@ pub(super) fn with_log_query<O: Operation>(call: &ApiRequest, request: Call<O>) 
 
 /// Sends one request, and reads a response of at most `bytes_max`.
 pub(crate) async fn exchange(
-    mut connection: Connection,
+    connection: &mut Connection,
     request: Request<Outgoing>,
     bytes_max: usize,
 ) -> Result<NodeResponse, String> {
@@ -207,7 +227,7 @@ pub(crate) async fn exchange(
 }
 
 /// Connects to another node: with TLS if both have a certificate, and always if auth is `required`.
-/// No pool keeps these connections: each request checks the node by the current mode and CA.
+/// The handshake checks the node by the current mode and CA, so the connection must not be kept.
 pub(crate) async fn connect(
     api: &Api,
     node: Expected,

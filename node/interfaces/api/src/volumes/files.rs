@@ -1,7 +1,8 @@
 //! Requests to workers for the files of volumes.
 
+use super::connections::WorkerConnection;
 use crate::Api;
-use crate::services::logs::{self, Clusters, WorkerRequest};
+use crate::services::logs::{self, Clusters, NodeResponse, WorkerRequest};
 use api_types::exec::INCARNATION_HEADER;
 use base::error::{Code, Error};
 use base::feature_level::V0_3;
@@ -14,6 +15,7 @@ use rand_core::Rng;
 use scheduler::model::{Status, Transfer, Volume};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use tls::Expected;
 use worker_protocol::assignment::{Attachment, volume_dir};
 use worker_protocol::segments::{self, Listing};
 use worker_protocol::volume::{
@@ -286,11 +288,14 @@ pub(super) async fn ask(
         .worker_details
         .get(&worker)
         .map_or(0, |details| details.incarnation.0);
-    let request = WorkerRequest {
+    let body = Bytes::from(encode(request, part));
+    let request = || WorkerRequest {
         head: http::Request::post(PATH).header(INCARNATION_HEADER, incarnation),
-        body: encode(request, part).into(),
+        body: body.clone(),
     };
-    let asked = logs::ask(api, fleet, worker, request, Clusters::Own).await;
+
+    let sending = send(api, worker, logs::address_of(fleet, worker), request);
+    let asked = logs::await_response(api, fleet, worker, sending).await;
     let response = asked.map_err(|error| match error.code {
         Code::Unreachable => error,
         // These requests may be repeated, also if the error is the worker's.
@@ -302,4 +307,29 @@ pub(super) async fn ask(
     let unreadable = || Error::new(Code::Internal, "the worker's response cannot be decoded");
     let (progress, part) = decode(&response.body).ok_or_else(unreadable)?;
     Ok((progress, response.body.slice_ref(part)))
+}
+
+/// Repeats the request on a new connection if the worker has closed an idle one.
+async fn send(
+    api: &Api,
+    worker: WorkerId,
+    address: &str,
+    request: impl Fn() -> WorkerRequest,
+) -> Result<NodeResponse, String> {
+    let connections = &api.worker_connections;
+    if let Some(mut connection) = connections.take(worker, api.clock.now())
+        && let Ok(response) = request().send(&mut connection.http, address).await
+    {
+        connections.put_back(connection);
+        return Ok(response);
+    }
+
+    let mut connection = WorkerConnection {
+        worker,
+        opened_at: api.clock.now(),
+        http: logs::connect(api, Expected::Worker(worker), address, Clusters::Own).await?,
+    };
+    let response = request().send(&mut connection.http, address).await?;
+    connections.put_back(connection);
+    Ok(response)
 }

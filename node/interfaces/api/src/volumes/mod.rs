@@ -1,6 +1,7 @@
 //! Volume routes. The files of a volume pass through a manager part by part: `files` asks the
 //! workers, and `transfers` is the leader's work on moves, imports and deletions.
 
+pub(crate) mod connections;
 mod files;
 pub(crate) mod replicas;
 pub(crate) mod seeds;

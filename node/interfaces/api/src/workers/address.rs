@@ -150,8 +150,8 @@ pub(crate) async fn confirm_address(api: &Api, machine: &MachineInfo) -> Result<
         let request = request.map_err(|error| error.to_string())?;
         let stream = env.net.connect_if(address, allowed_ips(false, false)).await;
         let stream = stream.map_err(|error| error.to_string())?;
-        let connection = Connection::over(stream, &env.tasks).await?;
-        let response = exchange(connection, request, HEALTH_BYTES_MAX).await?;
+        let mut connection = Connection::over(stream, &env.tasks).await?;
+        let response = exchange(&mut connection, request, HEALTH_BYTES_MAX).await?;
         Ok::<Value, String>(serde_json::from_slice(&response.body).unwrap_or_default())
     };
     match api.clock.timeout(CONFIRM_TIMEOUT, asking).await {

@@ -1,9 +1,9 @@
 //! The worker's HTTP server: its status, metrics for Prometheus, and the logs of its tasks.
 //!
 //! It is small on purpose: people and programs normally ask managers, which fetch task logs from
-//! here. Each connection serves one request, with a time limit and a bounded response. To follow a
-//! log, a client requests the next page at the offset where the last one ended
-//! (`Seaworthy-Log-Next`).
+//! here. A connection has a time limit, and serves one request with a bounded response, or several
+//! parts of a volume. To follow a log, a client requests the next page at the offset where the last
+//! one ended (`Seaworthy-Log-Next`).
 
 mod exec_routes;
 pub(crate) mod history;
@@ -32,7 +32,7 @@ use base::error::{Code, Error};
 use base::sync::lock;
 use base::types::TaskId;
 use bytes::Bytes;
-use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
+use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -56,7 +56,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const REQUESTS_MAX: usize = 64;
 /// Further connections, whose request has not arrived, or waits.
 const WAITING_MAX: usize = 384;
-/// Time limit for a request and its response.
+/// Time limit for all requests and responses of a connection.
 const REQUEST_MAX: Duration = Duration::from_secs(15);
 /// Maximum size of the request headers.
 const HEAD_BYTES_MAX: usize = 16 << 10;
@@ -167,19 +167,17 @@ async fn connection(server: Arc<Server>, stream: Stream, turn: Arc<Turn>) {
     let service = service_fn(move |request: Request<Incoming>| {
         let (server, peer, turn) = (Arc::clone(&server), peer.clone(), Arc::clone(&turn));
         async move {
-            let is_container = turn.counted.is_container();
-            if is_container && request.uri().path() != "/health" {
-                let message = "a container may only read /health from a worker";
-                return Ok(refused(
-                    &Error::new(Code::Forbidden, message).hint("send the request to a manager"),
-                ));
-            }
-            turn.wait().await;
-            // Sessions have a limit of their own, and must not delay health checks and logs.
-            if let Some((_, exec_routes::Action::Stream(_))) = exec_routes::route(&request) {
+            let is_for_volume = request.uri().path() == worker_protocol::volume::PATH;
+            let mut response = answer_in_turn(&server, peer.as_deref(), &turn, request).await;
+
+            // Only a manager gets this far, and it sends the next part on the same connection.
+            if is_for_volume && response.status().is_success() {
                 lock(&turn.held).take();
+            } else {
+                let close = HeaderValue::from_static("close");
+                response.headers_mut().insert(CONNECTION, close);
             }
-            Ok::<_, !>(answer(&server, peer.as_deref(), is_container, request).await)
+            Ok::<_, !>(response)
         }
     });
     let mut builder = http1::Builder::new();
@@ -187,12 +185,33 @@ async fn connection(server: Arc<Server>, stream: Stream, turn: Arc<Turn>) {
         .timer(Timer(clock.clone()))
         .header_read_timeout(REQUEST_MAX)
         .max_header_size(HEAD_BYTES_MAX)
-        .keep_alive(false)
         .auto_date_header(false); // The date header would read the system's clock.
     let serving = builder.serve_connection(TokioIo::new(stream), service);
     if let Ok(Err(error)) = clock.timeout(REQUEST_MAX, serving).await {
         tracing::debug!(%error, "client connection failed");
     }
+}
+
+async fn answer_in_turn(
+    server: &Server,
+    peer: Option<&Peer>,
+    turn: &Turn,
+    request: Request<Incoming>,
+) -> HttpResponse {
+    let is_container = turn.counted.is_container();
+    if is_container && request.uri().path() != "/health" {
+        let message = "a container may only read /health from a worker";
+        return refused(
+            &Error::new(Code::Forbidden, message).hint("send the request to a manager"),
+        );
+    }
+
+    turn.wait().await;
+    // Sessions have a limit of their own, and must not delay health checks and logs.
+    if let Some((_, exec_routes::Action::Stream(_))) = exec_routes::route(&request) {
+        lock(&turn.held).take();
+    }
+    answer(server, peer, is_container, request).await
 }
 
 async fn answer(
