@@ -11,10 +11,13 @@ use crate::parent::Parent;
 use crate::snapshot::{Details, Snapshot};
 use crate::tree::{self, Names, Node, ROOT_LEN_MAX, StoredChunk};
 use crate::{Error, FileKind, Id, Repository};
+use futures::future::{self, Either, maybe_done};
 use std::collections::BTreeSet;
+use std::pin::pin;
 use worker_protocol::segments::{
-    CHUNKS_MAX, Chunk, Contents, IMAGE_CHUNK_BYTES, Key, LISTING_LEN_MAX, LISTING_LEN_MIN, Listing,
-    PATH_BYTES_MAX, Pass, Read, SEGMENT_BYTES_MAX, Segment, UNSTABLE, Wanted, ZERO_CHUNK, ZEROS,
+    CHUNKS_MAX, Chunk, Chunks, Contents, IMAGE_CHUNK_BYTES, Key, LISTING_LEN_MAX, LISTING_LEN_MIN,
+    Listing, PATH_BYTES_MAX, Pass, Read, SEGMENT_BYTES_MAX, Segment, UNSTABLE, Wanted, ZERO_CHUNK,
+    ZEROS,
 };
 
 pub(crate) const DAY_MS: u64 = 86_400_000;
@@ -280,6 +283,8 @@ impl Writer {
             nodes.push(old);
         }
 
+        // The source reads the next segments while those that have arrived are stored.
+        let mut arrived: Vec<(usize, Chunks)> = Vec::new();
         while !changed.is_empty() {
             let wanted = changed.iter().map(|&at| Wanted {
                 position: position + at as u64,
@@ -288,17 +293,19 @@ impl Writer {
             let read = Read {
                 wanted: wanted.collect(),
             };
-            let contents = self.packs.during(source.read(pass, read)).await?;
+            let mut reading = pin!(maybe_done(source.read(pass, read)));
+            let storing = self.store_segments(segments, &mut nodes, arrived);
+            beside(reading.as_mut(), storing).await?;
+            self.packs.during(reading.as_mut()).await?;
+
+            let contents = reading.take_output().expect("it was awaited");
             let contents = contents.map_err(Error::Source)?.segments;
             if contents.is_empty() || contents.len() > changed.len() {
                 return Err(protocol_error("a wrong number of segments"));
             }
-
-            for (at, read) in changed.drain(..contents.len()).zip(contents) {
-                let old = nodes[at].take();
-                nodes[at] = Some(self.store_segment(&segments[at], old, read.chunks).await?);
-            }
+            arrived = changed.drain(..contents.len()).zip(contents).collect();
         }
+        self.store_segments(segments, &mut nodes, arrived).await?;
 
         let nodes = Vec::from_iter(nodes.into_iter().flatten());
         assert_eq!(nodes.len(), segments.len());
@@ -308,6 +315,20 @@ impl Writer {
         };
         let id = self.store_tree(&nodes, names).await?;
         Ok(Node::of_tree(id, &nodes, fingerprint))
+    }
+
+    /// Replaces the parent's `nodes` of the segments that have `arrived`, each with its index.
+    async fn store_segments(
+        &mut self,
+        segments: &[Segment],
+        nodes: &mut [Option<Node>],
+        arrived: Vec<(usize, Chunks)>,
+    ) -> Result<(), Error> {
+        for (at, read) in arrived {
+            let old = nodes[at].take();
+            nodes[at] = Some(self.store_segment(&segments[at], old, read.chunks).await?);
+        }
+        Ok(())
     }
 
     fn is_unchanged(&self, old: &Node, segment: &Segment) -> bool {
@@ -446,4 +467,17 @@ pub(crate) fn check_listing(listing: &Listing, after: Option<&Key>) -> Result<()
 
 pub(crate) fn protocol_error(what: &str) -> Error {
     Error::Source(format!("the volume's worker has sent {what}"))
+}
+
+/// Runs `work`, and lets `request` go on meanwhile.
+async fn beside<T>(request: impl Future<Output = ()> + Unpin, work: impl Future<Output = T>) -> T {
+    let work = pin!(async {
+        // Another task of this thread sends the request, and `work` would keep it waiting.
+        tokio::task::yield_now().await;
+        work.await
+    });
+    match future::select(request, work).await {
+        Either::Left(((), work)) => work.await,
+        Either::Right((output, _)) => output,
+    }
 }
