@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from harness import Failure, registry, until
+from harness import Failure, registry, run, until
 from harness.machines import Cluster
 from test_images import save
 
@@ -389,3 +389,34 @@ def test_a_point_after_a_key_rotation_comes_back(new_cluster, spare):
     cluster["m1"].wipe()
     assert "FAILED" not in cluster["m1"].boot(RESTORE)
     assert shop.run("echo $VERSION; cat /run/secrets/token").split() == ["3", "changed", "again"]
+
+
+def test_a_corrupt_volume_and_a_read_only_storage_get_advice_that_works(new_cluster, spare):
+    cluster = new_cluster(size=1)
+    shop = Shop(cluster)
+    shop.apply()
+    schedule(cluster)
+    shop.run("echo old > /files/state")
+    older = cluster.json("stack backup shop")["id"]
+    of_older = set(Path("backups").rglob("*"))
+
+    shop.apply(version=2)
+    shop.run("head -c 1000000 /dev/urandom > /files/state")
+    cluster.cli("stack backup shop")
+    m1 = cluster["m1"]
+    m1.wipe()
+    packs = set(Path("backups").glob("stacks/shop/volumes/**/data/*/*")) - of_older
+    max(packs, key=lambda pack: pack.stat().st_size).unlink()
+
+    run("mount", "--bind", "-o", "ro", "backups", "backups")
+    try:
+        output = m1.boot(RESTORE)
+        m1.power_off()
+    finally:
+        run("umount", "backups")
+    assert "stack shop needs that schedule" in output, output
+
+    output = m1.boot(RESTORE)
+    assert "restore an older one of `seaworthy stack points shop`" in output, output
+    cluster.cli(f"stack restore shop --point {older} --yes")
+    assert shop.run("cat /files/state") == "old"
