@@ -9,7 +9,7 @@
 //!
 //! Reading order: `crypto`, `pack`, `index`, `tree` and `snapshot`, the format; `blobs`, how blobs
 //! are found and read; `reader`; `parent` and `writer`; `difference` and `unchanged`, for
-//! restores; `check`; `removal` and `prune`.
+//! restores; `check`; `removal`, `marks` and `prune`.
 //!
 //! This crate does not decide which snapshots to keep, and talks to no cluster.
 
@@ -19,6 +19,7 @@ mod crypto;
 mod difference;
 mod id;
 mod index;
+mod marks;
 mod pack;
 mod parent;
 mod prune;

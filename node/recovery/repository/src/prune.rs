@@ -4,6 +4,7 @@
 
 use crate::blobs::{Locations, Trees, locations_in};
 use crate::index::{IndexWriter, Scan};
+use crate::marks::Marks;
 use crate::pack::{BlobKind, PACK_BYTES, PackWriter};
 use crate::reader::TREES_PER_READ;
 use crate::removal::Reason;
@@ -57,15 +58,14 @@ pub async fn prune(repository: &Repository, written_until_ms: u64) -> Result<(),
 struct Live {
     snapshots: BTreeSet<Id>,
     trees: BTreeSet<Id>,
-    /// Prefixes, to save memory. A collision only keeps an unused blob.
-    data: BTreeSet<u64>,
+    data: Marks,
 }
 
 impl Live {
     fn contains(&self, kind: BlobKind, id: Id) -> bool {
         match kind {
             BlobKind::Tree => self.trees.contains(&id),
-            BlobKind::Data => self.data.contains(&id.prefix()),
+            BlobKind::Data => self.data.may_contain(id),
         }
     }
 
@@ -130,8 +130,9 @@ impl Live {
                 is_complete &= nodes.is_some();
                 for node in nodes.into_iter().flatten() {
                     pending.extend(node.subtree.filter(|id| self.trees.insert(*id)));
-                    self.data
-                        .extend(node.chunks.iter().map(|chunk| chunk.blob.prefix()));
+                    for chunk in &node.chunks {
+                        self.data.insert(chunk.blob);
+                    }
                 }
             }
         }

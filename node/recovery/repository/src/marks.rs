@@ -1,0 +1,101 @@
+//! The data blobs that a pruner has found to be in use.
+//!
+//! A terabyte in chunks of 16 KiB has 67 million of them, so an exact set would not fit into a
+//! manager. An unused blob that seems to be marked only keeps its space.
+
+use crate::Id;
+use std::collections::BTreeSet;
+
+/// Each takes about 14 bytes.
+const EXACT_LEN_MAX: usize = 1 << 20;
+/// 64 MiB. Of the unused blobs, 2.4% seem marked beside 67 million marks, and 0.003% beside 10
+/// million.
+const FILTER_BITS: u64 = 1 << 29;
+const BITS_PER_MARK: u64 = 4;
+
+/// Never loses a mark.
+pub(crate) enum Marks {
+    /// The prefixes of the ids.
+    Exact(BTreeSet<u64>),
+    /// B. H. Bloom, "Space/time trade-offs in hash coding with allowable errors", 1970.
+    Filter(Vec<u8>),
+}
+
+impl Default for Marks {
+    fn default() -> Self {
+        Marks::Exact(BTreeSet::new())
+    }
+}
+
+impl Marks {
+    pub(crate) fn insert(&mut self, blob: Id) {
+        match self {
+            Marks::Filter(filter) => set_bits(filter, blob.prefix()),
+            Marks::Exact(prefixes) => {
+                prefixes.insert(blob.prefix());
+                if prefixes.len() > EXACT_LEN_MAX {
+                    *self = Marks::Filter(filter_of(prefixes));
+                }
+            }
+        }
+    }
+
+    pub(crate) fn may_contain(&self, blob: Id) -> bool {
+        match self {
+            Marks::Exact(prefixes) => prefixes.contains(&blob.prefix()),
+            Marks::Filter(filter) => bits(blob.prefix()).all(|(at, mask)| filter[at] & mask != 0),
+        }
+    }
+}
+
+fn filter_of(prefixes: &BTreeSet<u64>) -> Vec<u8> {
+    let mut filter = vec![0; (FILTER_BITS / 8) as usize];
+    for prefix in prefixes {
+        set_bits(&mut filter, *prefix);
+    }
+    filter
+}
+
+fn set_bits(filter: &mut [u8], prefix: u64) {
+    for (at, mask) in bits(prefix) {
+        filter[at] |= mask;
+    }
+}
+
+/// The index and the mask of each bit. A prefix is random, so its halves serve as the two hashes of
+/// A. Kirsch and M. Mitzenmacher, "Less hashing, same performance", 2006.
+fn bits(prefix: u64) -> impl Iterator<Item = (usize, u8)> {
+    let first = prefix >> 32;
+    let step = prefix & 0xffff_ffff | 1;
+    (0..BITS_PER_MARK).map(move |number| {
+        let bit = (first + number * step) % FILTER_BITS;
+        ((bit / 8) as usize, 1 << (bit % 8))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use xxhash_rust::xxh3::xxh3_64;
+
+    fn blob(number: usize) -> Id {
+        let mut id = [0; 32];
+        id[..8].copy_from_slice(&xxh3_64(&number.to_le_bytes()).to_le_bytes());
+        Id(id)
+    }
+
+    #[test]
+    fn no_mark_is_lost_when_the_set_becomes_a_filter() {
+        let marked = 0..EXACT_LEN_MAX + 1_000;
+        let prefixes = (0..EXACT_LEN_MAX).map(|number| blob(number).prefix());
+        let mut marks = Marks::Exact(prefixes.collect());
+        for number in EXACT_LEN_MAX..marked.end {
+            marks.insert(blob(number));
+        }
+        assert!(matches!(marks, Marks::Filter(_)));
+
+        let mut unused = marked.end..marked.end + 10_000;
+        assert!(marked.map(blob).all(|id| marks.may_contain(id)));
+        assert!(!unused.any(|number| marks.may_contain(blob(number))));
+    }
+}
