@@ -128,6 +128,9 @@ fn settings(schedule: &BackupSchedule) -> Vec<(&'static str, String)> {
     let volumes = match schedule.volumes.as_slice() {
         _ if schedule.without_volumes => "none".to_owned(),
         _ if schedule.all_volumes => "all".to_owned(),
+        [] if schedule.point_interval_ms.is_some() => {
+            "those of stacks, in their restore points, and of services with x-backup".to_owned()
+        }
         [] => "only those of services with x-backup".to_owned(),
         names => format!("{}, and those of services with x-backup", names.join(", ")),
     };
