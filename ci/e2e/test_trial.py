@@ -171,6 +171,11 @@ def test_a_copy_shares_nothing_whatever_the_file_calls_it(cluster, storage):
     code, output = machine.try_cli("apply -f shop.yaml --name copy")
     assert code != 0, output
 
+    assert machine.try_cli("stack restore shop --as open --with-egress")[0] != 0
+    cluster.cli("stack restore shop --as open --with-egress --yes", "REACHES the internet")
+    until("this copy reaches the port", lambda: reaches("open-web", f"{machine.address}:8088"))
+    assert not reaches("open-web", "shop-web.seaworthy.internal:8000")
+
     code, output = machine.try_cli(f"{file(2, agent_version=2)} --trial")
     assert code != 0 and "service shop-agent cannot be tried" in output, output
     output = cluster.cli(f"{file(2)} --trial")

@@ -36,6 +36,13 @@ pub trait PointReader: Send + Sync {
         point: u64,
         copy: String,
     ) -> BoxFuture<'static, Result<Preview, String>>;
+
+    /// Fails if the storage refuses a write, or hangs.
+    fn check_writable(
+        &self,
+        handle: Handle,
+        stack: String,
+    ) -> BoxFuture<'static, Result<(), String>>;
 }
 
 /// What a restore would do.

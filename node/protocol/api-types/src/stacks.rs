@@ -127,6 +127,9 @@ pub struct StackRestoreRequest {
     /// Restores the whole point as a new, isolated stack with this name, and changes nothing else.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copy: Option<String>,
+    /// Whether the copy may connect to other hosts. It has the secrets of the original.
+    #[serde(skip_serializing_if = "is_default")]
+    pub with_egress: bool,
     /// Whether it takes no point of the present first. It cannot be undone then.
     #[serde(skip_serializing_if = "is_default")]
     pub no_restore_point: bool,

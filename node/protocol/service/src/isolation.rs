@@ -2,7 +2,7 @@
 //!
 //! A copy has its own services, volumes, secrets, networks, keys and topics, whatever the original
 //! calls them. Its containers reach only each other, and nothing outside reaches them. A service
-//! that cannot run like that is left out.
+//! that cannot run like that is left out. Only a copy with egress also reaches what any host can.
 
 use crate::check::{NAME_LEN_MAX, PER_REPLICA_NAME_LEN_MAX};
 use crate::release::ReleaseService;
@@ -24,6 +24,8 @@ const HARMLESS_PATHS: [&str; 4] = [
 pub struct Isolation<'a> {
     pub source: &'a str,
     pub copy: &'a str,
+    /// Whether its services may connect to other hosts, as far as the originals may.
+    pub has_egress: bool,
 }
 
 /// The services of a copy.
@@ -35,7 +37,16 @@ pub struct Isolated {
     pub left_out: BTreeMap<String, &'static str>,
 }
 
-impl Isolation<'_> {
+impl<'a> Isolation<'a> {
+    /// A copy without egress.
+    pub const fn new(source: &'a str, copy: &'a str) -> Self {
+        Isolation {
+            source,
+            copy,
+            has_egress: false,
+        }
+    }
+
     /// `services` belong to the source, and are in dependency order.
     pub fn services(&self, services: &[ReleaseService]) -> Isolated {
         let mut isolated = Isolated::default();
@@ -108,14 +119,16 @@ impl Isolation<'_> {
 
         let networks = original.networks();
         spec.container.networks = networks.iter().map(|name| self.network(name)).collect();
-        spec.container.internal = true;
+        if !self.has_egress {
+            spec.container.internal = true;
+            spec.container.dns.servers.clear();
+        }
         if let Some(builtin) = spec.builtin {
             return spec.as_builtin(builtin);
         }
 
         // Configuration may have the full name of a service, such as `shop-db`.
         spec.container.aliases.insert(original.name.clone());
-        spec.container.dns.servers.clear();
         spec.ports.clear();
         spec.routes.clear();
         spec.depends_on.clear();
@@ -180,8 +193,9 @@ impl Spec {
 
     /// Why it does not belong into a copy as it is. The owners of its volumes and secrets are not
     /// checked.
-    pub fn isolation_fault(&self) -> Option<&'static str> {
-        if !self.container.internal || !self.container.dns.servers.is_empty() {
+    pub fn isolation_fault(&self, has_egress: bool) -> Option<&'static str> {
+        let reaches_others = !self.container.internal || !self.container.dns.servers.is_empty();
+        if reaches_others && !has_egress {
             Some("it can reach the internet")
         } else if !self.foreign_networks().is_empty() {
             Some("it joins a network of others")
@@ -228,10 +242,7 @@ mod tests {
     use crate::spec::{Mount, SecretMount};
     use crate::volume_names::anonymous_volume;
 
-    const TRIAL: Isolation<'static> = Isolation {
-        source: "shop",
-        copy: "shop-trial",
-    };
+    const TRIAL: Isolation<'static> = Isolation::new("shop", "shop-trial");
 
     fn service(name: &str) -> ReleaseService {
         let mut spec = Spec::new(name, &[]);
@@ -261,10 +272,10 @@ mod tests {
                 ..Mount::default()
             });
         }
-        assert!(web.spec.isolation_fault().is_some());
+        assert!(web.spec.isolation_fault(true).is_some());
 
         let spec = TRIAL.services(&[web]).services.remove(0).spec;
-        assert_eq!(spec.isolation_fault(), None);
+        assert_eq!(spec.isolation_fault(false), None);
         assert_eq!(
             Vec::from_iter(spec.networks()),
             ["shop-trial__proxy", "shop-trial_proxy"]
@@ -286,10 +297,10 @@ mod tests {
 
     #[test]
     fn the_volumes_of_a_copy_with_a_long_name_have_its_prefix() {
-        let isolation = Isolation {
-            source: "my-long-project-name-of-a-team",
-            copy: "my-long-project-name-of-a-team-trial",
-        };
+        let isolation = Isolation::new(
+            "my-long-project-name-of-a-team",
+            "my-long-project-name-of-a-team-trial",
+        );
         let volume = isolation.volume("my-long-project-name-of-a-team-uploads");
         assert!(volume.starts_with(&volume_prefix(isolation.copy)));
     }

@@ -28,6 +28,7 @@ use std::time::Duration;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(40);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const PEER_TIMEOUT: Duration = Duration::from_secs(15);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Of probes and markers.
 const CONTENT: &[u8] = b"Seaworthy stores scheduled backups here.\n";
 const ADVICE: &str = "use S3, or a directory that all managers mount and may write to";
@@ -75,13 +76,23 @@ pub(crate) async fn check_shared(job: &Job, location: &str) -> Result<(), String
     asked.map_err(|why| format!("it was stored, but {location} is not shared: {why}"))
 }
 
+/// Fails unless the storage accepts a small object soon.
+pub(crate) async fn check_writable(job: &Job, storage: &Storage) -> Result<(), String> {
+    let name = probe_name(job);
+    let clock = job.handle.clock();
+    let written = clock.timeout(WRITE_TIMEOUT, put(storage, &name)).await;
+    written.map_err(|_| format!("a write has not ended in {} s", WRITE_TIMEOUT.as_secs()))??;
+
+    // Otherwise a pruner removes it.
+    drop(clock.timeout(WRITE_TIMEOUT, storage.delete(&name)).await);
+    Ok(())
+}
+
 /// Writes, reads, lists and deletes, as a backup does. Without the permission to delete, the probe
 /// stays until `backup prune` removes it.
 async fn probe(job: Job, check: StorageCheck) -> Result<(), String> {
     let storage = (job.open)(&check.location, &check.variables)?;
-    let env = &job.setup.env;
-    let random = env.rngs.unique_stream("storage probe").next_u64();
-    let name = format!("{random:016x}-{}{PROBE_SUFFIX}", env.clock.wall_ms());
+    let name = probe_name(&job);
     put(&storage, &name).await.map_err(|why| {
         if is_directory(&check.location) && why.contains("Permission denied") {
             format!("{why}; with the packages, managers run as the user seaworthy")
@@ -180,6 +191,12 @@ async fn put(storage: &Storage, name: &str) -> Result<(), String> {
         .put(name, content)
         .await
         .map_err(|error| error.to_string())
+}
+
+fn probe_name(job: &Job) -> String {
+    let env = &job.setup.env;
+    let random = env.rngs.unique_stream("storage probe").next_u64();
+    format!("{random:016x}-{}{PROBE_SUFFIX}", env.clock.wall_ms())
 }
 
 fn marker(job: &Job) -> String {

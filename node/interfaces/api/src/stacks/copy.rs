@@ -6,7 +6,7 @@ use crate::access::{self, caller};
 use crate::server::request::{ApiRequest, invalid};
 use crate::services::check::check_writable;
 use api_types::params::STACK;
-use api_types::stacks::RestoreSubmitted;
+use api_types::stacks::{RestoreSubmitted, StackRestoreRequest};
 use base::error::{Code, Error};
 use fleet::Command;
 use fleet::stack::plan;
@@ -20,7 +20,7 @@ pub(super) async fn restore(
     call: &ApiRequest,
     name: &str,
     point: PointInfo,
-    is_dry_run: bool,
+    request: &StackRestoreRequest,
 ) -> Result<RestoreSubmitted, Error> {
     let source = call.required(&STACK);
     service::check::name("the name of the copy", name).map_err(invalid)?;
@@ -36,6 +36,7 @@ pub(super) async fn restore(
     let isolation = Isolation {
         source: &source,
         copy: name,
+        has_egress: request.with_egress,
     };
     let isolated = isolation.services(&preview.services);
     let new_secrets = new_secrets(&preview);
@@ -68,9 +69,10 @@ pub(super) async fn restore(
             source: source.clone(),
             point: point.id,
             user: Some(caller::user(call)).filter(|user| !user.is_empty()),
+            has_egress: request.with_egress,
         }),
     };
-    let place = if is_dry_run {
+    let place = if request.dry_run {
         None
     } else {
         Some(call.commit(submit).await?)
@@ -100,10 +102,7 @@ pub(super) async fn copy_secrets(
     let Some(copy) = copy else {
         return Err(invalid("`copied_secrets` is only for an isolated copy"));
     };
-    let isolation = Isolation {
-        source: &copy.source,
-        copy: stack,
-    };
+    let isolation = Isolation::new(&copy.source, stack);
 
     let handle = access::handle_for(call);
     for original in originals {

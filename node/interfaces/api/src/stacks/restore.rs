@@ -54,7 +54,7 @@ pub(crate) async fn restore(
     let points = visible_points(&call, &cluster).await?;
     let point = choose(&stack, cluster.fleet.stacks.get(&stack), &points, &body)?.clone();
     if let Some(name) = &body.copy {
-        return Box::pin(copy::restore(&call, name, point, body.dry_run)).await;
+        return Box::pin(copy::restore(&call, name, point, &body)).await;
     }
 
     let handle = &call.api.handle;
@@ -63,6 +63,9 @@ pub(crate) async fn restore(
             .point_reader()?
             .preview(handle.clone(), stack.clone(), point.id, body.scope.clone());
     let preview = reading.await.map_err(conflict)?;
+    if !body.dry_run && !body.no_restore_point && !cluster.fleet.has_mixture(&stack) {
+        check_storage(&call, &stack).await?;
+    }
 
     // Reading the storage may have taken a while.
     let cluster = call.newest_cluster().await?;
@@ -324,6 +327,9 @@ fn check_request(stack: &str, request: &StackRestoreRequest) -> Result<(), Error
     if request.copy.is_some() && request.scope != RestoreScope::Stack {
         return Err(invalid("a copy has the whole stack: remove the filter"));
     }
+    if request.with_egress && request.copy.is_none() {
+        return Err(invalid("`with_egress` is only for a copy"));
+    }
 
     let own = key_prefix(stack);
     match &request.scope {
@@ -332,6 +338,22 @@ fn check_request(stack: &str, request: &StackRestoreRequest) -> Result<(), Error
         ))),
         _ => Ok(()),
     }
+}
+
+/// The point of the present is taken after the tasks have stopped. If it failed only then, the
+/// stack would be down for nothing.
+async fn check_storage(call: &ApiRequest, stack: &str) -> Result<(), Error> {
+    let handle = &call.api.handle;
+    let checking = handle
+        .point_reader()?
+        .check_writable(handle.clone(), stack.to_owned());
+
+    checking.await.map_err(|why| {
+        conflict(format!(
+            "no restore point of the present can be taken: {why}"
+        ))
+        .hint("repair the backup storage; --no-restore-point goes on without that point")
+    })
 }
 
 fn check_schedule(cluster: &ClusterState) -> Result<(), Error> {

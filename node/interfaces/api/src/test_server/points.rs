@@ -31,4 +31,8 @@ impl PointReader for OnePoint {
     ) -> BoxFuture<'static, Result<Preview, String>> {
         Box::pin(async { Ok(Preview::default()) })
     }
+
+    fn check_writable(&self, _: Handle, _: String) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(async { Ok(()) })
+    }
 }

@@ -148,6 +148,9 @@ pub struct Restore {
     #[arg(long = "as", value_name = "OTHER", value_parser = copy_name)]
     #[arg(conflicts_with_all = ["filter", "no_restore_point", "abort"])]
     pub copy: Option<String>,
+    /// Let the copy reach the internet and published ports, although it has the real secrets
+    #[arg(long, requires = "copy")]
+    pub with_egress: bool,
     /// Take no point of the present; the restore cannot be undone then
     #[arg(long)]
     pub no_restore_point: bool,

@@ -109,14 +109,14 @@ pub(super) async fn restore(
         .call(of_stack::<RestoreStack>(stack).body(&request))
         .await?;
     let description = match &options.copy {
-        Some(copy) => describe_copy(stack, copy, &plan, remote.clock.wall_ms()),
+        Some(copy) => describe_copy(options, copy, &plan, remote.clock.wall_ms()),
         None => describe(options, &plan, remote.clock.wall_ms()),
     };
     if options.dry_run {
         return Ok(CommandOutput::new(json, description));
     }
     context.err(&description);
-    if !options.yes && options.copy.is_none() {
+    if !options.yes && (options.copy.is_none() || options.with_egress) {
         confirm(context)?;
     }
 
@@ -222,6 +222,7 @@ fn request(options: &Restore, now_ms: u64) -> Result<StackRestoreRequest, Error>
         before_release: options.before_release,
         scope: volume.or(topic).or(keys).or(release).unwrap_or_default(),
         copy: options.copy.clone(),
+        with_egress: options.with_egress,
         no_restore_point: options.no_restore_point,
         dry_run: true,
     })
@@ -281,7 +282,8 @@ fn describe_undo(plan: &RestoreSubmitted, skips_point: bool) -> String {
     }
 }
 
-fn describe_copy(source: &str, copy: &str, plan: &RestoreSubmitted, now_ms: u64) -> String {
+fn describe_copy(options: &Restore, copy: &str, plan: &RestoreSubmitted, now_ms: u64) -> String {
+    let source = &options.name;
     let point = &plan.point;
     let mut lines = plan.effects.clone();
     let services = plan.changes.iter();
@@ -298,7 +300,11 @@ fn describe_copy(source: &str, copy: &str, plan: &RestoreSubmitted, now_ms: u64)
         point.reason
     );
     text.extend(lines.iter().map(|line| format!("  {}\n", printable(line))));
-    text + "It has no ports or routes, and reaches neither other stacks nor the internet.\n"
+    text + if options.with_egress {
+        "It has no ports or routes. It REACHES the internet, with the secrets of the original.\n"
+    } else {
+        "It has no ports or routes, and reaches neither other stacks nor the internet.\n"
+    }
 }
 
 fn confirm(context: &Context) -> Result<(), Error> {

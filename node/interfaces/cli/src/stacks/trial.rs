@@ -64,10 +64,7 @@ pub(super) async fn run(run: &Run<'_>, release: Release<'_>) -> Result<(), Error
     }
 
     let copy = format!("{stack}{COPY_SUFFIX}");
-    let isolation = Isolation {
-        source: stack,
-        copy: &copy,
-    };
+    let isolation = Isolation::new(stack, &copy);
     let mut originals = without_completed_jobs(run, &release);
     let isolated = isolation.services(&originals);
     originals.retain(|service| !isolated.left_out.contains_key(service.name()));
@@ -209,7 +206,7 @@ impl Trial<'_> {
     }
 
     async fn create_copy(&mut self) -> Result<RestoreSubmitted, Error> {
-        let Isolation { source, copy } = self.isolation;
+        let Isolation { source, copy, .. } = self.isolation;
         let remote = self.run.remote;
         if remove_leftover(source, remote).await? {
             self.note(&format!("removing stack {copy} of an earlier trial"));
@@ -235,7 +232,7 @@ impl Trial<'_> {
     }
 
     async fn try_release(&self, submitted: &RestoreSubmitted) -> Result<(), Error> {
-        let Isolation { source, copy } = self.isolation;
+        let Isolation { source, copy, .. } = self.isolation;
         let remote = self.run.remote;
         let context = self.run.context;
 
@@ -404,7 +401,7 @@ impl Trial<'_> {
 
     /// A later trial replaces the copy. Its results say nothing about this release.
     async fn check_own_copy(&self, submitted: &RestoreSubmitted) -> Result<(), Error> {
-        let Isolation { source, copy } = self.isolation;
+        let Isolation { source, copy, .. } = self.isolation;
         let id = submitted.place.as_ref().map(|place| place.index.0);
         let state = find_stack(copy, self.run.remote).await?;
         if state.and_then(|it| it.restore).map(|restore| restore.id) == id {

@@ -26,7 +26,7 @@ use base::types::{Consistency, Term};
 use client::remote::Remote;
 use cluster_types::backup::STORAGE_KEYS_SECRET;
 use fleet::stack::Stack;
-use fleet::stack::recovery::{Attempt, RecoveryChange, RecoveryStep};
+use fleet::stack::recovery::{Attempt, RecoveryChange, RecoveryStep, StackCopy};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use manager_api::Handle;
@@ -191,8 +191,7 @@ async fn try_attend(jobs: &Jobs, handle: &Handle, stack: &str, term: Term) -> Re
                 jobs.run(handle, TIMEOUT, discard).await
             }
             _ => {
-                let source = copy.map(|copy| copy.source);
-                let work = move |points| work(points, source, attempt);
+                let work = move |points| work(points, copy, attempt);
                 Points::run(jobs, handle, stack, TIMEOUT, work).await
             }
         }
@@ -211,14 +210,14 @@ async fn try_attend(jobs: &Jobs, handle: &Handle, stack: &str, term: Term) -> Re
     }
 }
 
-/// `source` is present if the stack is a copy.
-async fn work(mut points: Points, source: Option<String>, attempt: Attempt) -> Result<(), String> {
+/// `copy` is present if the stack is one.
+async fn work(mut points: Points, copy: Option<StackCopy>, attempt: Attempt) -> Result<(), String> {
     let cluster = points.job.handle.cluster();
     let record = cluster.fleet.stacks.get(&points.stack);
     let point = record.and_then(Stack::restore).map(|it| it.info.point);
     drop(cluster);
     if let Some(point) = point {
-        let owner = source.as_ref().unwrap_or(&points.stack).clone();
+        let owner = copy.as_ref().map_or(&points.stack, |it| &it.source).clone();
         points.locate(&owner, point).await?;
     }
 
@@ -229,7 +228,7 @@ async fn work(mut points: Points, source: Option<String>, attempt: Attempt) -> R
         attempt,
     };
     if attempt.reason == PointReason::BeforeRestore {
-        return Box::pin(restore::run(&work, source.as_deref())).await;
+        return Box::pin(restore::run(&work, copy.as_ref())).await;
     }
 
     Box::pin(take::run(&work, &changes::Changes::default())).await?;

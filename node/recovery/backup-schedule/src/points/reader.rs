@@ -49,6 +49,19 @@ impl PointReader for Reader {
         let work = move |points| preview_copy(points, point, copy);
         Box::pin(async move { Points::run(&jobs, &handle, &stack, TIMEOUT, work).await })
     }
+
+    fn check_writable(
+        &self,
+        handle: Handle,
+        stack: String,
+    ) -> BoxFuture<'static, Result<(), String>> {
+        let jobs = self.0.clone();
+        Box::pin(async move { Points::run(&jobs, &handle, &stack, TIMEOUT, check_writable).await })
+    }
+}
+
+async fn check_writable(points: Points) -> Result<(), String> {
+    crate::storage::check_writable(&points.job, &points.whole.plain).await
 }
 
 async fn list(points: Points) -> Result<Vec<PointInfo>, String> {
@@ -81,10 +94,7 @@ async fn preview_copy(mut points: Points, id: u64, name: String) -> Result<Previ
     let cluster = points.job.handle.cluster();
     copy::check_unused(&cluster, &points.job.connect().await?, &name).await?;
 
-    let isolation = Isolation {
-        source: &points.stack,
-        copy: &name,
-    };
+    let isolation = Isolation::new(&points.stack, &name);
     let changes = copy::changes(&points, &cluster, &mut stored, isolation).await?;
     let volumes = changes.volumes.iter().map(|name| format!("volume {name}"));
     let topics = changes.topics.iter().map(|name| format!("topic {name}"));

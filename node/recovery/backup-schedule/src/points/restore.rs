@@ -10,7 +10,7 @@ use api_types::params::TOPIC;
 use api_types::volumes::ImportRequest;
 use backup::Manifest;
 use backup::fetched::Until;
-use fleet::stack::recovery::{RecoveryStep, Restore};
+use fleet::stack::recovery::{RecoveryStep, Restore, StackCopy};
 use fleet::stack::{Submission, plan};
 use fleet::{Command, Fleet};
 use operator::backups::consumers::{Topics, rewind_groups};
@@ -36,7 +36,8 @@ struct Restorer<'a> {
     changes: Changes,
 }
 
-pub(super) async fn run(work: &Work, source: Option<&str>) -> Result<(), String> {
+/// `copy` is present if the stack is a new copy of another one.
+pub(super) async fn run(work: &Work, copy: Option<&StackCopy>) -> Result<(), String> {
     let stack = &work.points.stack;
     let cluster = work.cluster().await?;
     let restore = cluster.fleet.stacks.get(stack).and_then(|it| it.restore());
@@ -46,15 +47,16 @@ pub(super) async fn run(work: &Work, source: Option<&str>) -> Result<(), String>
     // Until now, the tasks could still create topics.
     wait_until_stopped(work, &restore.info.scope).await?;
     let cluster = work.cluster().await?;
-    let changes = match source {
+    let changes = match copy {
         None => Changes::new(&work.points, &cluster, &stored, &restore.info.scope).await?,
-        Some(source) => {
+        Some(copy) => {
             if restore.info.status == RestoreStatus::Saving {
                 copy::check_unused(&cluster, &work.remote, stack).await?;
             }
             let isolation = Isolation {
-                source,
+                source: &copy.source,
                 copy: stack,
+                has_egress: copy.has_egress,
             };
             copy::changes(&work.points, &cluster, &mut stored, isolation).await?
         }
@@ -62,7 +64,7 @@ pub(super) async fn run(work: &Work, source: Option<&str>) -> Result<(), String>
 
     let restorer = Restorer {
         work,
-        source,
+        source: copy.map(|copy| copy.source.as_str()),
         restore,
         stored,
         changes,

@@ -67,7 +67,7 @@ pub struct Repository {
     /// Encrypts and decrypts with `keys`.
     pub storage: Storage,
     /// The same without encryption.
-    plain: Storage,
+    pub plain: Storage,
     pub keys: Keyring,
     /// The directory in which temporary directories are created.
     pub temp_parent: String,

@@ -39,6 +39,7 @@ impl Fleet {
         &mut self,
         name: &str,
         source: &str,
+        has_egress: bool,
         info: RestoreInfo,
         at: EntryContext,
     ) -> Result<(), Refused> {
@@ -49,6 +50,7 @@ impl Fleet {
         record.id = at.index;
         record.copy = Some(StackCopy {
             source: source.to_owned(),
+            has_egress,
             is_discarded: false,
         });
         record.recovery.restore = Some(Restore {
@@ -107,7 +109,8 @@ impl Fleet {
 
     /// Refuses a service through which a copy would share something with another stack.
     pub(super) fn check_isolated(&self, spec: &Spec) -> Result<(), Refused> {
-        let Some(stack) = spec.stack.as_deref().filter(|it| self.is_copy(it)) else {
+        let stack = spec.stack.as_deref().unwrap_or_default();
+        let Some(copy) = self.stacks.get(stack).and_then(|it| it.copy.as_ref()) else {
             return Ok(());
         };
 
@@ -125,7 +128,7 @@ impl Fleet {
         } else if secrets.any(|secret| is_foreign(&secret.stack)) {
             Some("it uses a secret of others")
         } else {
-            spec.isolation_fault()
+            spec.isolation_fault(copy.has_egress)
         };
         let Some(fault) = fault else {
             return Ok(());

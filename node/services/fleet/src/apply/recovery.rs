@@ -59,6 +59,7 @@ impl Fleet {
                 source,
                 point,
                 user,
+                has_egress,
             } => {
                 let info = RestoreInfo {
                     id: at.index,
@@ -66,7 +67,7 @@ impl Fleet {
                     user: user.clone(),
                     ..RestoreInfo::default()
                 };
-                self.submit_copy(stack, source, info, at)?;
+                self.submit_copy(stack, source, *has_egress, info, at)?;
             }
             RecoveryChange::Abort => self.abort_restore(stack, at)?,
             RecoveryChange::Begin { term } if *term != at.term => {

@@ -77,6 +77,9 @@ pub struct Attempt {
 pub struct StackCopy {
     /// The stack whose point it has restored.
     pub source: String,
+    /// See [`service::isolation::Isolation::has_egress`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_egress: bool,
     /// Whether it was removed, and the leader is deleting its data.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_discarded: bool,
@@ -122,6 +125,8 @@ pub enum RecoveryChange {
         source: String,
         point: u64,
         user: Option<String>,
+        #[serde(default, skip_serializing_if = "is_default")]
+        has_egress: bool,
     },
     Abort,
     /// Begins an attempt at the most urgent work. Refused from the leader of another term.

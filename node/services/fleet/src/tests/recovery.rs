@@ -325,6 +325,7 @@ fn submit_copy() -> RecoveryChange {
         source: "shop".to_owned(),
         point: 1,
         user: None,
+        has_egress: false,
     }
 }
 
@@ -372,10 +373,7 @@ fn a_copy_needs_a_name_without_data() {
 #[test]
 fn no_service_of_a_copy_can_reach_anything_else() {
     let mut test = TestFleet::with_empty_copy();
-    let isolation = Isolation {
-        source: "shop",
-        copy: "copy",
-    };
+    let isolation = Isolation::new("shop", "copy");
     let isolated = isolation.services(&[database("db", 1, "serve")]).services;
     let changed = |change: fn(&mut Spec)| {
         let mut spec = isolated[0].spec.clone();
