@@ -35,6 +35,9 @@ OLD_PAGES = "reading the LSM tree, with a seek per rewritten key, takes 70 to 90
 ROUTE = "the kernel takes 47 %; the rest is spread over hyper, tokio and the proxy, with no function above 3 %"
 FILTER = "our packet filter and NAT take 9 % of the CPU time, and Docker's 3.5 %"
 TUNNEL_CONNECT = "59 % of the proxies' CPU time is in the kernel; a request still opens two TCP connections"
+FULL_RESTORE = "the three replicas take 43 % of the two CPUs, and relaying through the manager and the worker 22 %"
+POINT_BYTES = "PostgreSQL's new WAL has 9.5 MB when compressed, and the chunks with changed index pages 8 MB"
+POINT_CPU = "at full load, a point takes 20 to 35 s, and a third of the two CPUs that all machines share"
 SHIMS = "about 90 % of a shim is its own copy of the binary's constants, which are relocated for ASLR"
 
 DATABASE_LOADS = ["Redis, 1 client", "Redis, 50 clients", "Redis, 100 kB values", "pgbench, 8 clients"]
@@ -70,10 +73,10 @@ SUBJECTS = {
         Row("Its memory, MiB"),
         Row("Unchanged, kB", at_most=100),
         Row("Unchanged, s", at_most=1),
-        Row("Full restore, s", aim="≤ 1"),
+        Row("Full restore, s", aim="≤ 1", limit=FULL_RESTORE),
         Row("First point at 10 tps, MB"),
-        Row("Third point, MB", aim="≤ 0.25"),
-        Row("pgbench with one point a minute, beside none", "pgbench with one point, tps", "≥ 0.9", peer="no point"),
+        Row("Third point, MB", aim="≤ 0.25", limit=POINT_BYTES),
+        Row("pgbench with one point a minute, beside none", "pgbench with one point, tps", "≥ 0.9", POINT_CPU, "no point"),
         Row("Undo of a migration, replicated, s", "Undo, replicated, s", at_most=30),
         Row("The same, local, s", "Undo, local, s", at_most=30),
     ], "", "--megabytes 200 --scale 5 --seconds 10 --rounds 1"),
