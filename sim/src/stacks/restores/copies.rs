@@ -64,7 +64,12 @@ impl Run {
     /// Returns the id of the point.
     async fn copy_any(&self, flags: &str) -> Result<u64, Failure> {
         let point = self.any_point().await?;
-        let line = format!("stack restore {STACK} --as {COPY} --point {point} {flags}");
+        let egress = if self.draw(0..4) == 0 {
+            "--with-egress --yes"
+        } else {
+            ""
+        };
+        let line = format!("stack restore {STACK} --as {COPY} {egress} --point {point} {flags}");
         self.command(&line).await.map(|()| point)
     }
 
