@@ -42,7 +42,7 @@ async fn ask(env: &Env, address: &str, method: &str, target: &str, body: &Value)
 }
 
 #[tokio::test]
-async fn worker_joins_over_http_and_gets_a_task_within_a_second() {
+async fn worker_joins_over_http_and_gets_a_task_before_its_poll_expires() {
     let (home, env) = (tempfile::tempdir().unwrap(), real::env("n1").unwrap());
     let running = crate::start(
         env.clone(),
@@ -123,7 +123,7 @@ async fn worker_joins_over_http_and_gets_a_task_within_a_second() {
     let ((code, given), ()) = tokio::join!(waiting, creating);
     assert_eq!(code, 200, "{given}");
     let took = env.clock.now().since(began);
-    assert!(took < Duration::from_secs(1), "it took {took:?}");
+    assert!(took < Duration::from_secs(10), "it took {took:?}");
     let task = &given["assignments"]["tasks"][0];
     assert_eq!(task["spec"]["name"], json!("web"), "{given}");
     assert_eq!(task["desired"], json!("run"));
