@@ -9,17 +9,17 @@
 //!
 //! Reading order: `crypto`, `pack`, `index`, `tree` and `snapshot`, the format; `blobs`, how blobs
 //! are found and read; `reader`; `parent` and `writer`; `difference` and `unchanged`, for
-//! restores; `check`; `removal`, `marks` and `prune`.
+//! restores; `check`; `removal`, `blob_set` and `prune`.
 //!
 //! This crate does not decide which snapshots to keep, and talks to no cluster.
 
+mod blob_set;
 mod blobs;
 mod check;
 mod crypto;
 mod difference;
 mod id;
 mod index;
-mod marks;
 mod pack;
 mod parent;
 mod prune;

@@ -2,9 +2,9 @@
 //!
 //! A pack that is mostly unused is deleted, after its other blobs were copied to new packs.
 
+use crate::blob_set::BlobSet;
 use crate::blobs::{Locations, Trees, locations_in};
 use crate::index::{IndexWriter, Scan};
-use crate::marks::Marks;
 use crate::pack::{BlobKind, PACK_BYTES, PackWriter};
 use crate::reader::TREES_PER_READ;
 use crate::removal::Reason;
@@ -58,7 +58,7 @@ pub async fn prune(repository: &Repository, written_until_ms: u64) -> Result<(),
 struct Live {
     snapshots: BTreeSet<Id>,
     trees: BTreeSet<Id>,
-    data: Marks,
+    data: BlobSet,
 }
 
 impl Live {

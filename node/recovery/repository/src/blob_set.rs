@@ -1,40 +1,39 @@
 //! The data blobs that a pruner has found to be in use.
 //!
 //! A terabyte in chunks of 16 KiB has 67 million of them, so an exact set would not fit into a
-//! manager. An unused blob that seems to be marked only keeps its space.
+//! manager. An unused blob that seems to be in the set only keeps its space.
 
 use crate::Id;
 use std::collections::BTreeSet;
 
 /// Each takes about 14 bytes.
 const EXACT_LEN_MAX: usize = 1 << 20;
-/// 64 MiB. Of the unused blobs, 2.4% seem marked beside 67 million marks, and 0.003% beside 10
-/// million.
+/// 64 MiB. The false positive rate is 0.003% with 10 million blobs, and 2.4% with 67 million.
 const FILTER_BITS: u64 = 1 << 29;
-const BITS_PER_MARK: u64 = 4;
+const BITS_PER_BLOB: u64 = 4;
 
-/// Never loses a mark.
-pub(crate) enum Marks {
+/// Never loses a blob.
+pub(crate) enum BlobSet {
     /// The prefixes of the ids.
     Exact(BTreeSet<u64>),
     /// B. H. Bloom, "Space/time trade-offs in hash coding with allowable errors", 1970.
     Filter(Vec<u8>),
 }
 
-impl Default for Marks {
+impl Default for BlobSet {
     fn default() -> Self {
-        Marks::Exact(BTreeSet::new())
+        BlobSet::Exact(BTreeSet::new())
     }
 }
 
-impl Marks {
+impl BlobSet {
     pub(crate) fn insert(&mut self, blob: Id) {
         match self {
-            Marks::Filter(filter) => set_bits(filter, blob.prefix()),
-            Marks::Exact(prefixes) => {
+            BlobSet::Filter(filter) => set_bits(filter, blob.prefix()),
+            BlobSet::Exact(prefixes) => {
                 prefixes.insert(blob.prefix());
                 if prefixes.len() > EXACT_LEN_MAX {
-                    *self = Marks::Filter(filter_of(prefixes));
+                    *self = BlobSet::Filter(filter_of(prefixes));
                 }
             }
         }
@@ -42,8 +41,8 @@ impl Marks {
 
     pub(crate) fn may_contain(&self, blob: Id) -> bool {
         match self {
-            Marks::Exact(prefixes) => prefixes.contains(&blob.prefix()),
-            Marks::Filter(filter) => bits(blob.prefix()).all(|(at, mask)| filter[at] & mask != 0),
+            BlobSet::Exact(prefixes) => prefixes.contains(&blob.prefix()),
+            BlobSet::Filter(filter) => bits(blob.prefix()).all(|(at, mask)| filter[at] & mask != 0),
         }
     }
 }
@@ -67,7 +66,7 @@ fn set_bits(filter: &mut [u8], prefix: u64) {
 fn bits(prefix: u64) -> impl Iterator<Item = (usize, u8)> {
     let first = prefix >> 32;
     let step = prefix & 0xffff_ffff | 1;
-    (0..BITS_PER_MARK).map(move |number| {
+    (0..BITS_PER_BLOB).map(move |number| {
         let bit = (first + number * step) % FILTER_BITS;
         ((bit / 8) as usize, 1 << (bit % 8))
     })
@@ -85,17 +84,17 @@ mod tests {
     }
 
     #[test]
-    fn no_mark_is_lost_when_the_set_becomes_a_filter() {
+    fn no_blob_is_lost_when_the_set_becomes_a_filter() {
         let marked = 0..EXACT_LEN_MAX + 1_000;
         let prefixes = (0..EXACT_LEN_MAX).map(|number| blob(number).prefix());
-        let mut marks = Marks::Exact(prefixes.collect());
+        let mut blobs = BlobSet::Exact(prefixes.collect());
         for number in EXACT_LEN_MAX..marked.end {
-            marks.insert(blob(number));
+            blobs.insert(blob(number));
         }
-        assert!(matches!(marks, Marks::Filter(_)));
+        assert!(matches!(blobs, BlobSet::Filter(_)));
 
         let mut unused = marked.end..marked.end + 10_000;
-        assert!(marked.map(blob).all(|id| marks.may_contain(id)));
-        assert!(!unused.any(|number| marks.may_contain(blob(number))));
+        assert!(marked.map(blob).all(|id| blobs.may_contain(id)));
+        assert!(!unused.any(|number| blobs.may_contain(blob(number))));
     }
 }
