@@ -2,7 +2,7 @@
 //!
 //! Reading order:
 //! - `cli`: the commands. `runner`: a process for each run; `seccomp` keeps it from real files.
-//! - `sweep`: which runs, and their summary.
+//! - `sweep`: which runs, and their summary. `huge_pages` makes a long one faster.
 //! - `explore`: a search for failures; `shrink`, `inevitability`, `save`: what follows one.
 //! - `coverage`, `planted`, `mutants`: the strength of the simulator itself.
 //! - `handbook`: measurements for the operator's handbook. `replay_page`: one run as a page.
@@ -19,6 +19,7 @@ pub mod explore;
 pub mod file;
 pub mod handbook;
 mod history_command;
+mod huge_pages;
 pub mod inevitability;
 mod metrics_command;
 pub mod mutants;

@@ -29,6 +29,9 @@ const COSTS_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scenarios/c
 /// Largest sweep: years of a core.
 const RUNS_MAX: u64 = 1_000_000_000;
 
+/// A smaller sweep leaves the program where a profiler finds its functions.
+const HUGE_PAGES_RUNS_MIN: usize = 1_000;
+
 /// Which runs to make.
 #[derive(Args)]
 pub(crate) struct SweepArgs {
@@ -173,6 +176,9 @@ pub(crate) fn run(args: &RunArgs, default_seed: u64) -> Result<bool> {
         "this shard of {count} runs is empty: use fewer shards"
     );
     println!("{total} runs, first seed {first_seed}");
+    if total >= HUGE_PAGES_RUNS_MIN {
+        crate::huge_pages::remap_program();
+    }
     let (bar, began) = (progress(total as u64), Instant::now());
     let mut summary = Summary::new(mix.shares().map(|(scenario, _)| scenario));
     let (is_stopped, mut written) = (Cell::new(false), Ok(()));
