@@ -1,7 +1,8 @@
 """PostgreSQL, MariaDB and SQLite under writers that remember each acknowledged commit.
 
 A transaction inserts a row, and increments a counter in place. So a lost commit, a wrong value and
-half a transaction all show. Each database runs its own integrity check, too.
+half a transaction all show. Each database runs its own integrity check, too. Beside them, fio
+overwrites files, and verifies them by its own rules.
 """
 
 import collections
@@ -18,7 +19,7 @@ import time
 from . import Failure, registry
 from .registry import Layer
 
-TOOLS = {"psql": "postgresql", "mariadb": "mariadb-server", "sqlite3": "sqlite3"}
+TOOLS = {"psql": "postgresql", "mariadb": "mariadb-server", "sqlite3": "sqlite3", "fio": "fio"}
 COMPOSE = """
 name: db
 services:
@@ -38,10 +39,15 @@ services:
     image: sqlite
     ports: ["7001:7001", "7002:7002"]
     volumes: ["sqlite:/data"]
-volumes: {postgres: {}, mariadb: {}, sqlite: {}}
+  fio:
+    image: fio
+    ports: ["7003:7003"]
+    volumes: ["fio:/data"]
+volumes: {postgres: {}, mariadb: {}, sqlite: {}, fio: {}}
 """
 SQLITE = """trap exit TERM
 for port in 7001 7002; do nc -ll -p $port -e sh -c "exec sqlite3 -batch -bail /data/$port.db 2>&1" & done; wait"""
+FIO = "trap exit TERM; cd /data; nc -ll -p 7003 -e sh & wait"
 COUNTERS = 16
 # The pause between two commits, except in a burst.
 PAUSE_S = 0.5
@@ -59,6 +65,7 @@ def push_images():
     registry.push_postgres()
     registry.push_mariadb()
     registry.push("library/sqlite:latest", Layer().copy("/usr/bin/sqlite3"), Cmd=["sh", "-c", SQLITE])
+    registry.push("library/fio:latest", Layer().copy("/usr/bin/fio"), Cmd=["sh", "-c", FIO])
 
 
 def create_all(address):
@@ -74,6 +81,7 @@ def create_all(address):
                  "check table commits, counters extended;", "blog.commits check status OK blog.counters check status OK"),
         Database("SQLite with WAL", address, "busybox nc {} 7001", "pragma integrity_check;", "ok", f"{sqlite} wal;"),
         Database("SQLite with a journal", address, "busybox nc {} 7002", "pragma integrity_check;", "ok", f"{sqlite} delete;"),
+        Fio(address),
     ]
 
 
@@ -191,3 +199,57 @@ class Database:
                 yield query
             finally:
                 client.kill()
+
+
+class Fio(Database):
+    """A commit is a run of fio, which overwrites one of some files with blocks that name the run."""
+
+    # Each file is written in another way, and is durable when fio exits.
+    METHODS = ["--end_fsync=1", "--direct=1 --end_fsync=1", "--sync=dsync --bs=64k", "--ioengine=mmap --end_fsync=1"]
+
+    def __init__(self, address):
+        # The client is a shell, which must understand the end of each query.
+        super().__init__("fio", address, "busybox nc {} 7003", None, None, 'set -e; exec 2>&1; select() { echo "$1"; };')
+        # The last complete run of each file. A file that is being written has none.
+        self.runs, self.turn = {}, threading.Lock()
+
+    def install(self):
+        with self.connect(120) as query:
+            query(f"for file in $(seq 0 {len(self.METHODS) - 1}); do head -c 512k /dev/zero > $file; done; sync * .;")
+
+    def command(self, number, flags):
+        file = number % len(self.METHODS)
+        return (f"fio --name=run --filename={file} --size=512k --rw=randwrite --verify=pattern "
+                f"--verify_pattern=0x{number:08x}%o --verify_state_save=0 --verify_fatal=1 {flags} > /dev/null")
+
+    def write(self, stop, timeout):
+        while not stop.wait(0.1):
+            try:
+                with self.connect(timeout) as query:
+                    # The run of a connection that has timed out must end before the next one begins.
+                    query("exec 9> /tmp/lock; flock 9;")
+                    while not stop.wait(0.001):
+                        self.burst.wait(4 * PAUSE_S)
+                        self.run_once(query)
+            except Unavailable as error:
+                self.record(error)
+                self.burst.wait(4 * PAUSE_S)
+
+    def run_once(self, query):
+        number = next(self.numbers)
+        file = number % len(self.METHODS)
+        with self.turn:
+            self.runs.pop(file, None)
+            query(self.command(number, f"--do_verify=0 {self.METHODS[file]}") + ";")
+            self.runs[file] = number
+        self.acknowledged.append(number)
+
+    def verify_once(self, seconds):
+        with self.turn, self.connect(seconds / 4) as query:
+            for file, number in self.runs.items():
+                block_size = "--bs=64k" if "--bs" in self.METHODS[file] else ""
+                output = " ".join(query(self.command(number, f"--verify_only --direct=1 {block_size}") + " || echo failed;"))
+                if "verify" in output:
+                    raise DataLoss(f"fio has lost run {number}: {output[:500]}")
+                if output:
+                    raise Unavailable(f"fio: {output[:500]}")

@@ -6,6 +6,9 @@ import fcntl
 import glob
 import os
 import struct
+import subprocess
+import tempfile
+from pathlib import Path
 
 from . import Failure, run, until
 
@@ -13,7 +16,11 @@ EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH = 0x8004587D, 2
 
 
 class Disk:
-    """A file system in an image. Each destructive method first calls `check_is_own`."""
+    """A file system in an image. Each destructive method first calls `check_is_own`.
+
+    A power cut keeps all that the kernel has written back, flushed or not. To check that nothing
+    is lost, use a `VolatileDisk`.
+    """
 
     def __init__(self, path, size_bytes=2 << 30):
         self.path = os.path.realpath(path)
@@ -22,7 +29,15 @@ class Disk:
             image.truncate(size_bytes)
         run("mkfs.ext4", "-q", "-m0", self.image)
         os.mkdir(self.path)
+        self.attach()
         self.mount()
+
+    def attach(self):
+        """Prepares the image for its first mount."""
+
+    def remove(self):
+        """Afterwards its files can be deleted."""
+        self.unmount()
 
     def mount(self):
         run("mount", "-o", "loop", self.image, self.path)
@@ -91,6 +106,52 @@ class Disk:
         self.check_is_own()
         for name in set(os.listdir(self.path)) - {"lost+found"}:
             run("rm", "-rf", f"{self.path}/{name}")
+
+
+class VolatileDisk(Disk):
+    """A power cut also loses, reorders and tears the writes that the device has not flushed.
+
+    `image` is covered by a FUSE file, which volatile_disk.c serves. It needs a C compiler.
+    """
+
+    # Over all disks: the cuts, and those that have lost cached writes.
+    cuts = lossy_cuts = 0
+
+    def attach(self):
+        with tempfile.TemporaryDirectory() as directory:
+            program = f"{directory}/volatile_disk"
+            run("cc", "-O2", "-o", program, Path(__file__).with_name("volatile_disk.c"))
+            self.server = subprocess.Popen([program, self.image, self.image], text=True,
+                                           stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            if self.server.stdout.readline() != "ready\n":
+                raise Failure(f"cannot serve {self.image}")
+
+    def remove(self):
+        self.unmount()
+        if self.server.poll() is None:
+            run("umount", "--lazy", self.image)
+            self.server.kill()
+            self.server.wait()
+
+    def mount(self):
+        self.send("r")
+        run("mount", "-o", "loop,noinit_itable", self.image, self.path)
+
+        # A loop device can keep this setting from its last user, and would then send no flush.
+        device = os.stat(self.path).st_dev
+        Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/queue/write_cache").write_text("write back")
+
+    def cut_power(self):
+        self.check_is_own()
+        lost_bytes = self.send("c")
+        VolatileDisk.cuts += 1
+        VolatileDisk.lossy_cuts += lost_bytes > 0
+        super().cut_power()
+
+    def send(self, command):
+        self.server.stdin.write(command)
+        self.server.stdin.flush()
+        return int(self.server.stdout.readline())
 
 
 def grow_until_full(descriptor, step):

@@ -24,16 +24,16 @@ READY = "Ctrl-C stops"
 class Machine:
     """One machine, initially off. With `disk_bytes`, its data is on an ext4 disk of that size.
 
-    `topology` is a subclass of `Host`, such as those of `harness.rented`.
+    `topology` is a subclass of `Host`, such as those of `harness.rented`, and `disk_type` one of `Disk`.
     """
 
-    def __init__(self, number, disk_bytes=None, topology=None):
+    def __init__(self, number, disk_bytes=None, topology=None, disk_type=Disk):
         self.number, self.name, self.topology = number, f"m{number}", topology
         self.address = f"{topology.subnet if topology else SUBNET}.{number}"
         self.home = Path(self.name).resolve()
         self.data = self.home / "data"
         self.home.mkdir()
-        self.disk = Disk(self.data, disk_bytes) if disk_bytes else None
+        self.disk = disk_type(self.data, disk_bytes) if disk_bytes else None
         # The CLI with the context that `init` or `join` wrote here. It runs outside of the machine.
         self.command = f"HOME={self.home} {shlex.quote(binary())}"
         self.host = self.process = self.subcommand = None
@@ -130,9 +130,9 @@ class Machine:
 class Cluster:
     """Machines with consecutive numbers. As a context manager, it creates the cluster and removes it."""
 
-    def __init__(self, size=3, first=1, disk_bytes=None, flags="", topology=None):
+    def __init__(self, size=3, first=1, disk_bytes=None, flags="", topology=None, disk_type=Disk):
         self.flags = flags  # for `init` and `join`; {address} is that of the machine
-        self.machines = [Machine(number, disk_bytes, topology) for number in range(first, first + size)]
+        self.machines = [Machine(number, disk_bytes, topology, disk_type) for number in range(first, first + size)]
 
     def __enter__(self):
         with contextlib.ExitStack() as on_failure:
@@ -198,7 +198,7 @@ class Cluster:
             machine.power_off()
         for machine in self:
             if machine.disk:
-                machine.disk.unmount()
+                machine.disk.remove()
             run("rm", "-rf", machine.home)
 
 
