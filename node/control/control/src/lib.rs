@@ -46,6 +46,7 @@ use transport::{Addresses, Inbound, PeerPolicy, Security, Transport};
 
 /// Time for clients to get the answers to their last requests when the node stops.
 const LAST_ANSWERS_MAX: Duration = Duration::from_secs(1);
+const CONFLICT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Everything that the parts of a node share.
 #[derive(Clone)]
@@ -284,11 +285,35 @@ async fn run_node(
         }
         Err(startup::StartupAborted::Failed(reason)) => return shared.record_failure(&reason),
     };
+    shared.host.tasks.spawn(report_conflict(shared.clone()));
     let event_loop =
         event_loop::EventLoop::new(shared.clone(), booted, requests, group_requests, inbox);
     match event_loop {
         Ok(run) => run.run().await,
         Err(reason) => shared.record_failure(&reason),
+    }
+}
+
+/// Names a former log with writes that the cluster has lost, until an operator deletes it.
+async fn report_conflict(shared: Shared) {
+    let env = &shared.host.env;
+    let thread = env.io_threads.open("conflict");
+    loop {
+        let dirs = datadir::Dirs::new(&shared.host.config.data_dir);
+        match thread.run(move || datadir::conflict::find(&dirs)).await {
+            Ok(Ok(found)) => {
+                let found = found.map(|dir| dir.display().to_string());
+                shared.status.send_if_modified(|status| {
+                    std::mem::replace(&mut status.conflicting_log, found.clone()) != found
+                });
+                if found.is_none() {
+                    return;
+                }
+            }
+            Ok(Err(error)) => tracing::debug!(%error, "cannot look for a conflicting log"),
+            Err(_) => return,
+        }
+        env.clock.sleep(CONFLICT_CHECK_INTERVAL).await;
     }
 }
 
@@ -360,6 +385,7 @@ fn initial_status(config: &Config) -> Status {
         no_snapshot: None,
         partitions_lost: None,
         older_cluster: None,
+        conflicting_log: None,
         elections: 0,
         state_hash: String::new(),
     }

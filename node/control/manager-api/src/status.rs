@@ -128,6 +128,9 @@ pub struct Status {
     /// proven nothing. Unlike [`Condition::Contested`], this stops no writes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub older_cluster: Option<String>,
+    /// The directory with a former log of this node, which has writes that the cluster has lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub conflicting_log: Option<String>,
     /// Elections since the start of this node.
     pub elections: u64,
     /// Digest of the state at `applied_index`, hex.

@@ -66,6 +66,7 @@ pub fn status() -> Status {
         no_snapshot: None,
         partitions_lost: None,
         older_cluster: None,
+        conflicting_log: None,
         elections: 1,
         state_hash: "00".to_owned(),
     }

@@ -10,6 +10,7 @@ use crate::snapshots::fetch::Offer;
 use crate::snapshots::files::{FetchResult, SnapshotFiles, TakenSnapshot};
 use base::types::{CONTROL_GROUP, GroupId, Index};
 use raft::eraftpb::Entry;
+use replica::message::Invalid;
 use replica::state_machine::{Applied, StateMachine};
 use replica::{Effect, Input, Notice, Replica, TakeSnapshotError};
 use std::time::Duration;
@@ -137,7 +138,12 @@ impl<M: StateMachine> Group<M> {
                 }
             }
             Effect::ReleaseLog(index) => host.release_log(self.id, index),
-            Effect::Exclude(reason) => host.exclude(self.id, &reason),
+            Effect::Exclude(reason) => {
+                if matches!(reason, Invalid::Diverged(_)) {
+                    host.note_conflict(self.id);
+                }
+                host.exclude(self.id, &reason.to_string());
+            }
             Effect::Fail(reason) => self.fail(host, &reason),
         }
         None

@@ -145,6 +145,8 @@ pub struct Host {
     pub results: mpsc::Sender<TaskResult>,
     /// Why this node's log must not be used again; none if it can be.
     lost_entries: Option<String>,
+    /// Whether the control log has committed entries that the leader lacks.
+    has_conflict: bool,
     /// Set when the node must end.
     pub end: Option<Ended>,
 }
@@ -173,6 +175,7 @@ impl Host {
             send_queue: SendQueue::new(shared.knobs.snapshot_timeout),
             results,
             lost_entries: None,
+            has_conflict: false,
             end: None,
             shared,
         }
@@ -299,6 +302,14 @@ impl Host {
         self.fail(&format!("{reason}: restart it to join as a new member"));
     }
 
+    /// The log of `group`, which is about to be excluded, may be the only one with some writes.
+    pub(crate) fn note_conflict(&mut self, group: GroupId) {
+        match group {
+            CONTROL_GROUP => self.has_conflict = true,
+            _ => self.groups_log.has_conflict = true,
+        }
+    }
+
     /// Records that the log must not be used again, if that is why the node has failed. The log
     /// looks intact, so the next start would vote with it. Therefore the node does not end before
     /// this is recorded.
@@ -309,7 +320,13 @@ impl Host {
         let dirs = datadir::Dirs::new(&self.shared.config.data_dir);
         loop {
             let (dirs, me, reason) = (dirs.clone(), self.identity.clone(), reason.clone());
-            let mark = move || datadir::mark_log_unusable(&dirs, &me, &reason);
+            let has_conflict = self.has_conflict;
+            let mark = move || {
+                if has_conflict {
+                    datadir::conflict::mark(&dirs.wal, &reason);
+                }
+                datadir::mark_log_unusable(&dirs, &me, &reason)
+            };
             match self.files_thread.run(mark).await {
                 Ok(Err(error)) => {
                     tracing::error!(%error, "cannot record the loss of entries; shutdown waits until it is recorded");

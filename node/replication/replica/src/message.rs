@@ -567,9 +567,7 @@ pub fn admit<S: Storage>(message: &Message, node: &RawNode<S>) -> Result<(), Inv
         // Term 0: the log does not know the entry.
         let differs = |term: u64| term != 0 && term != offered.term;
         if offered.index == log.committed && log.term(offered.index).is_ok_and(differs) {
-            return Err(Invalid::Snapshot(
-                "it contradicts an entry that this node has committed",
-            ));
+            return Err(Invalid::Diverged(offered.index));
         }
     }
     if message.msg_type == MessageType::MsgAppend as i32 {

@@ -100,6 +100,19 @@ pub(super) async fn check_still_member(
     ))
 }
 
+/// Fails while a manager that has lost its log still has the certificate of the former member.
+pub(super) fn check_renewed(record: &Record) -> Result<(), Error> {
+    let own = load(TokenRole::Manager, record)?;
+    let file = record.manager_identity();
+    let member = file
+        .filter(|file| file.lost().is_none())
+        .and_then(|file| file.member());
+    match member {
+        Some(member) if own.identity().subject == Subject::Manager(member.id) => Ok(()),
+        _ => Err(Error::local("the cluster has not admitted it yet", "")),
+    }
+}
+
 /// Gives the worker the token of an invitation, unless it has already joined with that one.
 pub(super) fn offer_worker_token(record: &mut Record, token: &JoinToken) -> Result<(), Error> {
     let text = token.reveal();

@@ -181,8 +181,8 @@ impl<'a> Setup<'a> {
         // A unit may have refilled a lost directory, but only a node that has joined is certified.
         let has_joined = |role| credentials::load(role, record).is_ok();
         let needs_manager = record.is_manager && record.transition.is_none();
-        let is_whole =
-            has_joined(TokenRole::Worker) && (!needs_manager || has_joined(TokenRole::Manager));
+        let has_manager = has_joined(TokenRole::Manager) && !record.has_lost_log();
+        let is_whole = has_joined(TokenRole::Worker) && (!needs_manager || has_manager);
         record.is_complete &= is_whole;
         if !record.is_complete && !record.is_removed {
             return Ok(());
@@ -370,7 +370,12 @@ impl<'a> Setup<'a> {
         if let Some(token) = manager_token.filter(|_| record.is_manager) {
             record::write(&record.token_file(TokenRole::Manager), &token.reveal())?;
             manager_config::update(&record)?;
+            let is_readmitted = record.has_lost_log();
             self.host.start(TokenRole::Manager, &record)?;
+            if is_readmitted {
+                let renewed = || std::future::ready(credentials::check_renewed(&record));
+                self.wait("the manager's new certificate", renewed).await?;
+            }
             let admin = self.admin(&record).await?;
             remote = self.connect(vec![manager.clone()], &admin);
             let own = self.connect(vec![record.http()], &admin);

@@ -10,6 +10,7 @@ use base::files::save_private;
 use cli::Error;
 use cli::args::DEV_PORT_BASE;
 use cli::daemons::machine::Machine;
+use host::datadir::{Dirs, IdentityFile, read_identity_file};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::net::{IpAddr, SocketAddr};
@@ -227,6 +228,18 @@ impl Record {
 
     pub(super) fn has_data(&self, role: TokenRole) -> bool {
         fs::read_dir(self.node_dir(role)).is_ok_and(|mut entries| entries.next().is_some())
+    }
+
+    /// Whether the manager has given up its log, and so needs a token to join as a new member.
+    pub(super) fn has_lost_log(&self) -> bool {
+        self.manager_identity()
+            .is_some_and(|file| file.lost().is_some())
+    }
+
+    /// `None` if the manager has not started yet, or its identity file cannot be read.
+    pub(super) fn manager_identity(&self) -> Option<IdentityFile> {
+        let dirs = Dirs::new(&self.node_dir(TokenRole::Manager));
+        read_identity_file(&dirs).ok().flatten()
     }
 
     pub fn token_file(&self, role: TokenRole) -> PathBuf {

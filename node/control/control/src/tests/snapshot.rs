@@ -87,10 +87,28 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     paths.flat_map(below).collect()
 }
 
+/// A compaction may replace tables meanwhile, so this goes on until it finds no new one.
+fn damage_tables(store: &Path) {
+    let mut damaged = Vec::new();
+    loop {
+        let mut tables = files(store);
+        tables.retain(|path| path.to_string_lossy().contains("/tables/"));
+        tables.retain(|path| !damaged.contains(path));
+        if tables.is_empty() {
+            return assert!(!damaged.is_empty());
+        }
+        tables.iter().for_each(|path| damage(path));
+        damaged.extend(tables);
+    }
+}
+
 #[expect(clippy::disallowed_types, reason = "corrupts a file in its place")]
 fn damage(path: &Path) {
     use std::os::unix::fs::FileExt;
-    let file = fs::OpenOptions::new().write(true).open(path).unwrap();
+    let file = match fs::OpenOptions::new().write(true).open(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return,
+        file => file.unwrap(),
+    };
     let length = file.metadata().unwrap().len();
     // Keep both ends, which identify the file.
     let middle = vec![0xa5; (length / 2) as usize];
@@ -117,10 +135,7 @@ async fn a_corrupt_store_ends_the_node_and_is_rebuilt() {
         let home = tempfile::tempdir().unwrap();
         let node = single_node(home.path(), small(), None).await;
         fill(&node.handle, 150).await;
-        let mut tables = files(&home.path().join("n1/store"));
-        tables.retain(|path| path.to_string_lossy().contains("/tables/"));
-        assert!(!tables.is_empty());
-        tables.iter().for_each(|path| damage(path));
+        damage_tables(&home.path().join("n1/store"));
         if by_read {
             drop(count(&node.handle).await.unwrap_err());
         } else {

@@ -54,6 +54,17 @@ impl MemberHealth {
         }
     }
 
+    /// A manager responds also while it starts, or after it has given up its log.
+    fn can_vote(&self) -> bool {
+        let is_waiting = |condition: &HealthCondition| {
+            condition.kind == conditions::ConditionKind::ManagerNotReady
+        };
+        self.found.health.as_ref().is_some_and(|health| {
+            let has_no_log = health.applied_index.0 == 0 && self.conditions().any(is_waiting);
+            !has_no_log && !health.is_removed
+        })
+    }
+
     fn disk(&self) -> Option<DiskSpace> {
         self.found.health.as_ref()?.disk
     }
@@ -318,11 +329,11 @@ fn report(
     CommandOutput::of_check(json, text, well)
 }
 
-/// Whether a majority of the voters responds.
+/// Whether a majority of the voters can vote.
 fn quorum(checked: &[MemberHealth], leader: Option<&str>) -> String {
     let is_voter = |member: &&MemberHealth| table::field(&member.member, "role") != "learner";
     let voters: Vec<_> = checked.iter().filter(is_voter).collect();
-    let alive = voters.iter().filter(|voter| voter.found.health.is_some());
+    let alive = voters.iter().filter(|voter| voter.can_vote());
     let (alive, all) = (alive.count(), voters.len());
     let word = match (alive * 2 > all, leader) {
         (true, Some(_)) => "quorum OK",

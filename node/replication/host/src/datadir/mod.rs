@@ -4,6 +4,7 @@
 //! All functions block: they run on I/O threads. Only one process at a time uses a directory;
 //! corrupt data is moved aside for inspection, never removed.
 
+pub mod conflict;
 #[cfg(any(test, feature = "testing"))]
 pub mod faults;
 mod identity_file;

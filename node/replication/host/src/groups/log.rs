@@ -9,7 +9,7 @@
 //! has promised, it must never be used again: the groups stay closed on this node. The identity
 //! file says which members have had a log, so a missing one is noticed, too.
 
-use crate::datadir::{Dirs, create_dir_durably, read_identity_file, record_groups_log};
+use crate::datadir::{Dirs, conflict, create_dir_durably, read_identity_file, record_groups_log};
 use crate::log_writer::{LogWriter, Persisted, WriteResult, wal_options, write_ended};
 use crate::{Host, TaskResult};
 use base::files::sync_dir;
@@ -73,6 +73,8 @@ pub struct GroupsLog {
     place: LogLocation,
     /// Why this log must not be used again, until it is moved aside.
     lost: Option<String>,
+    /// Whether that is because it has committed entries that a leader lacks.
+    pub(crate) has_conflict: bool,
     /// I/O thread for appends, and one that fills spare segments; opened with the log.
     threads: Option<(IoThread, IoThread)>,
 }
@@ -91,6 +93,7 @@ impl GroupsLog {
                 me: me.clone(),
             },
             lost: None,
+            has_conflict: false,
             threads: None,
         }
     }
@@ -217,6 +220,7 @@ impl Host {
         let (io_thread, spare_thread) = threads.clone();
         let place = self.groups_log.place.clone();
         let lost = self.groups_log.lost.clone();
+        let has_conflict = self.groups_log.has_conflict;
         let clock = self.shared.env.clock.clone();
         self.spawn(async move {
             if let Some(wal) = retired {
@@ -226,7 +230,12 @@ impl Host {
             }
             clock.sleep(pause).await;
             let job = io_thread.run(move || match lost {
-                Some(reason) => Err(give_up(&place, reason)),
+                Some(reason) => {
+                    if has_conflict {
+                        conflict::mark(&place.dirs.groups_log, &reason);
+                    }
+                    Err(give_up(&place, reason))
+                }
                 None => open(&place),
             });
             Some(TaskResult::GroupsLogOpened(Box::new(job.await.ok()?)))

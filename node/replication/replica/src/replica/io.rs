@@ -189,9 +189,9 @@ pub enum Effect<M: StateMachine> {
     MarkSnapshot(Index, Term),
     /// Remove entries up to here from the log on disk.
     ReleaseLog(Index),
-    /// This node has lost entries that it had acknowledged. It must send nothing more, and never
-    /// use its log again.
-    Exclude(String),
+    /// This node has lost entries that it had acknowledged, or has committed ones that the leader
+    /// lacks. It must send nothing more, and never use its log again.
+    Exclude(crate::message::Invalid),
     /// End the node: an invariant is violated.
     Fail(String),
 }

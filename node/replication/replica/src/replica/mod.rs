@@ -449,7 +449,7 @@ impl<M: StateMachine> Replica<M> {
                 // committed one: a disk has lost data after a sync. Raft's safety rests on
                 // acknowledged entries staying durable, so this member must stop taking part.
                 self.is_excluded = true;
-                self.effects.push(Effect::Exclude(invalid.to_string()));
+                self.effects.push(Effect::Exclude(invalid));
             } else if !self.wakes_for(&message, now) {
                 // The message only concerns the group's quiet state; Raft does not need it.
             } else if message.get_msg_type() == MessageType::MsgSnapshot {

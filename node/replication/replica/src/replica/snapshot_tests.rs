@@ -229,7 +229,8 @@ impl<const SAVES: bool> Group<SAVES> {
             }
             Effect::FetchSnapshot { message, .. } => return self.fetches.push(message),
             Effect::UpdateOffer { .. } => return self.updates += 1,
-            Effect::Fail(reason) | Effect::Exclude(reason) => panic!("n{id}: {reason}"),
+            Effect::Fail(reason) => panic!("n{id}: {reason}"),
+            Effect::Exclude(reason) => panic!("n{id}: {reason}"),
             _ => return,
         };
         self.inputs.push_back((id, input));
