@@ -76,6 +76,9 @@ pub struct Group {
     /// An order to make this replica the only voter. It is carried out once. The number is
     /// greater than all reported terms.
     pub promotion: Option<u64>,
+    /// See [`ReplicaReport::diverged_from`]. Only the storage process sets this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diverged_from: Option<GroupId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -109,6 +112,10 @@ pub struct ReplicaReport {
     pub volume: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
+    /// Set until managers know this group, if it was made of a replica of another one, and has
+    /// writes that the other one has lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub diverged_from: Option<GroupId>,
     pub state: ReplicaState,
     /// The saved [`Group::version`].
     pub version: u64,
@@ -134,6 +141,9 @@ pub struct ReplicaReport {
     pub rebuilt_percent: u8,
     /// Blocks with a wrong checksum that are not repaired yet.
     pub corrupt_blocks: u64,
+    /// Whether the superblock says that the file system needs a repair.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_file_system_errors: bool,
 }
 
 #[derive(
@@ -174,6 +184,15 @@ impl StorageReport {
         });
         (has_progressed || differs(self.disk_free_bytes, last.disk_free_bytes, self.disk_bytes))
             .then_some(PROGRESS_INTERVAL)
+    }
+
+    /// Removes what managers of version 0.2 would not store.
+    pub fn remove_additions(&mut self) {
+        self.replicas
+            .retain(|replica| replica.diverged_from.is_none());
+        for replica in &mut self.replicas {
+            replica.has_file_system_errors = false;
+        }
     }
 
     fn without_progress(&self) -> StorageReport {

@@ -6,7 +6,7 @@ use crate::extents::Table;
 use base::disk_error::is_unreadable;
 use base::types::{ClusterId, GroupId, Index, Term};
 use base::view::{Memory, Writes};
-use block::Header;
+use block::{Header, Lineage};
 use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::ConfState;
@@ -39,10 +39,15 @@ pub(crate) struct State {
     pub(crate) hash: u64,
     #[prost(message, required, tag = "5")]
     pub(crate) header: Header,
+    /// Not part of `hash`, because replicas of version 0.2 lack it.
+    #[prost(message, required, tag = "6")]
+    pub(crate) lineage: Lineage,
 }
 
 /// Replaces the checkpoint in `dir`. After [`Error::Retry`] the previous one is still in force.
 pub(crate) fn save(dir: &Path, group: GroupId, state: &State, table: &Table) -> Result<(), Error> {
+    table.check_invariants(state.index);
+
     let mut bytes = FORMAT.to_le_bytes().to_vec();
     bytes.extend(group.0.to_le_bytes());
     bytes.extend(state.encode_length_delimited_to_vec());

@@ -25,6 +25,7 @@ pub(crate) fn blocks_of(number: u32) -> Range<u64> {
 /// The extents that contain `blocks`, which must not be empty.
 pub(crate) fn extents_of(blocks: &Range<u64>) -> RangeInclusive<u32> {
     let number = |block: u64| (block / EXTENT_BLOCKS as u64) as u32;
+    assert!(!blocks.is_empty());
     number(blocks.start)..=number(blocks.end - 1)
 }
 
@@ -56,6 +57,34 @@ pub(crate) struct Table {
     /// The scrub continues at this extent.
     #[prost(uint32, tag = "5")]
     pub(crate) scrub_from: u32,
+}
+
+impl Table {
+    /// Panics if a restart at the entry `applied` could take this table for more than it is.
+    pub(crate) fn check_invariants(&self, applied: u64) {
+        assert!(
+            self.copied <= self.exact_from,
+            "a copy would count as exact"
+        );
+        for extent in self.extents.values() {
+            assert!(
+                extent.version <= applied.max(self.exact_from),
+                "an extent is ahead of an image that counts as exact"
+            );
+            debug_assert!(extent.lost_at <= extent.version);
+            assert!(extent.used_blocks as usize <= EXTENT_BLOCKS);
+        }
+    }
+
+    /// Makes it the table of a new group, whose log begins after the entry `index`.
+    pub(crate) fn rebase(&mut self, index: u64) {
+        self.copied = 0;
+        self.exact_from = 0;
+        for extent in self.extents.values_mut() {
+            extent.version = index;
+            extent.lost_at = extent.lost_at.min(index);
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -93,10 +122,12 @@ pub(crate) struct Page {
 
 impl Page {
     pub(crate) fn sum(&self, block: u64) -> u64 {
+        debug_assert!(blocks_of(self.number).contains(&block));
         self.sums.get(position(block)).copied().unwrap_or(ZERO)
     }
 
     pub(crate) fn set(&mut self, block: u64, sum: u64) {
+        assert!(blocks_of(self.number).contains(&block));
         if self.sums.len() <= position(block) {
             self.sums.resize(position(block) + 1, ZERO);
         }
@@ -300,7 +331,12 @@ impl Extents {
 
     /// The table is durable, so the other slots are free.
     pub(crate) fn on_checkpoint(&mut self) {
-        assert!(self.dirty.is_empty());
+        assert!(
+            self.dirty.is_empty(),
+            "the table names a page that is not stored"
+        );
+        let used = self.table.extents.values().map(|extent| extent.used_blocks);
+        debug_assert_eq!(self.used_blocks, used.map(u64::from).sum::<u64>());
         self.moved.clear();
     }
 

@@ -85,25 +85,13 @@ impl Image {
     pub(crate) fn read(&self, first: u64, blocks: usize) -> (Bytes, usize) {
         let mut data = vec![0; blocks * BLOCK_BYTES];
         let mut unreadable = 0;
-        if self.fill(first, &mut data).is_err() {
+        if fill(&self.file, first, &mut data).is_err() {
             // A bad sector must not cost its neighbours.
             for (block, part) in (first..).zip(data.chunks_mut(BLOCK_BYTES)) {
-                unreadable += usize::from(self.fill(block, part).is_err());
+                unreadable += usize::from(fill(&self.file, block, part).is_err());
             }
         }
         (data.into(), unreadable)
-    }
-
-    fn fill(&self, first: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let mut done = 0;
-        while done < buffer.len() {
-            let offset = bytes_of(first) + done as u64;
-            match self.file.read_at(&mut buffer[done..], offset)? {
-                0 => break,
-                count => done += count,
-            }
-        }
-        Ok(())
     }
 
     pub(crate) fn read_verified(&self, wanted: &[BlockSum]) -> Verified {
@@ -126,6 +114,7 @@ impl Image {
     }
 
     pub(crate) fn write(&mut self, first: u64, data: &[u8]) -> io::Result<()> {
+        assert!(data.len().is_multiple_of(BLOCK_BYTES), "a partial block");
         self.file.write_all_at(data, bytes_of(first))?;
         self.cached_bytes += data.len();
         if self.cached_bytes >= WRITE_BACK_BYTES {
@@ -136,6 +125,7 @@ impl Image {
 
     /// Writes those blocks of `change` that are in `chosen`.
     pub(crate) fn write_some(&mut self, change: &Change, chosen: &[BlockSum]) -> io::Result<()> {
+        assert!(chosen.is_empty() || !change.is_discard());
         for run in runs(chosen) {
             let first = run[0].block;
             self.write(first, &part(change, first, run.len() as u64).data)?;
@@ -167,8 +157,22 @@ impl Image {
     }
 }
 
+/// Reads the blocks from `first` on. What is beyond the end of the file stays as it is in `buffer`.
+pub(crate) fn fill(file: &File, first: u64, buffer: &mut [u8]) -> io::Result<()> {
+    let mut done = 0;
+    while done < buffer.len() {
+        let offset = bytes_of(first) + done as u64;
+        match file.read_at(&mut buffer[done..], offset)? {
+            0 => break,
+            count => done += count,
+        }
+    }
+    Ok(())
+}
+
 /// Some of the blocks of `change`, without copying them.
 pub(crate) fn part(change: &Change, first: u64, blocks: u64) -> Change {
+    assert!(change.first_block <= first && first + blocks <= change.range().end);
     if change.is_discard() {
         return Change::discard(first, blocks);
     }

@@ -11,8 +11,9 @@
 //! is *exact* when no extent is ahead of the applied index.
 //!
 //! Reading order: `image`, the blocks; `extents`, their checksums; `checkpoint`; `volume`, which
-//! keeps these in step; `machine`, the state machine of the Raft group; [`peer`], the messages of
-//! `resync` and `repair`; `snapshot`, the volume at one moment, and its `spill`; `offline`.
+//! keeps these in step; `machine`, the state machine of the Raft group; `read`; [`peer`], the
+//! messages of `resync` and `repair`; `snapshot`, the volume at one moment, and its `spill`;
+//! `offline`.
 //!
 //! Everything here blocks on the disk. The crate `storage` has the tasks and the network.
 #![expect(
@@ -27,6 +28,7 @@ mod image;
 mod machine;
 mod offline;
 pub mod peer;
+mod read;
 mod repair;
 mod resync;
 mod snapshot;
@@ -37,9 +39,11 @@ mod volume;
 
 pub use checkpoint::Frozen;
 pub use machine::{Machine, Setup, Status};
-pub use offline::{Recovered, StoredReplica, recover};
+pub use offline::{Recovered, StoredReplica, recover, split_off, stored_summary};
+pub use read::PreparedRead;
 pub use resync::{Pass, Progress};
 pub use snapshot::{CHUNK_BLOCKS, Chunk, Snapshot, SnapshotError, UsedExtent};
+pub use volume::DIR;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

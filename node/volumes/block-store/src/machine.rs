@@ -7,12 +7,17 @@ use crate::Error;
 use crate::checkpoint::{self, Frozen, State};
 use crate::extents::Table;
 use crate::image::bytes_of;
+use crate::read::PreparedRead;
 use crate::resync::Progress;
 use crate::volume::{DIR, Volume};
 use base::files::sync_dir;
-use base::types::{ClusterId, GroupId, Index, Revision, Term};
+use base::sync::lock;
+use base::types::{ClusterId, GroupId, Index, NodeId, Revision, Term};
 use block::protocol::READ_BLOCKS_MAX;
-use block::{Command, Header, LeaseTimer, Read, ReadError, ReadOutput, Verdict};
+use block::{
+    Ancestry, BLOCK_BYTES, Change, Command, Header, LeaseTimer, Lineage, Read, ReadError,
+    ReadOutput, Verdict, ext4,
+};
 use bytes::Bytes;
 use replica::state_machine::{
     Applied, AppliedEntry, Committed, LoadError, Position, SnapshotTarget, StateMachine,
@@ -21,6 +26,7 @@ use rt::Clock;
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use store::snapshot::{self, SnapshotInfo};
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
@@ -35,6 +41,8 @@ const LOG_BYTES_PER_EXTENT: usize = 128;
 pub struct Setup {
     pub cluster: ClusterId,
     pub group: GroupId,
+    /// The id of this replica in its group.
+    pub node: NodeId,
     pub group_dir: PathBuf,
     /// The position of a new group.
     pub first: Position,
@@ -54,6 +62,10 @@ pub struct Status {
     /// All writes up to this entry survive a crash without the log. Raft may get no later snapshot.
     pub covered: Index,
     pub header: Header,
+    /// The voters and learners at the applied index.
+    pub members: Vec<NodeId>,
+    /// See [`ext4::has_errors`]. None until the first block could be read.
+    pub has_file_system_errors: Option<bool>,
     /// Whether the image is the volume at the applied index.
     pub is_exact: bool,
     pub used_bytes: u64,
@@ -71,7 +83,8 @@ pub struct Machine {
     /// None before it is loaded, and after a failed sync.
     volume: Option<Volume>,
     pub(crate) state: State,
-    lease: LeaseTimer,
+    /// It has a lock of its own, so that a renewal never waits for the disk.
+    lease: Arc<Mutex<LeaseTimer>>,
     pub(crate) unsaved_bytes: usize,
     pub(crate) status: Status,
     published: watch::Sender<Status>,
@@ -87,7 +100,7 @@ impl Machine {
                 ..State::default()
             },
             setup,
-            lease: LeaseTimer::default(),
+            lease: Arc::default(),
             unsaved_bytes: 0,
             status: Status::default(),
             published: watch::channel(Status::default()).0,
@@ -98,18 +111,42 @@ impl Machine {
         self.published.subscribe()
     }
 
+    pub fn lease_timer(&self) -> Arc<Mutex<LeaseTimer>> {
+        Arc::clone(&self.lease)
+    }
+
+    /// Reads under the lock of this machine, and queues the repair of what is corrupt.
     pub fn read(&mut self, read: &Read) -> Result<ReadOutput, ReadError> {
+        let data = self.volume_for(read)?.read(&read.range());
+        if data.is_err() {
+            self.publish();
+        }
+        let lease_wait = lock(&self.lease).wait(self.setup.clock.now());
+        Ok(ReadOutput::new(data?, lease_wait))
+    }
+
+    /// Does the part of a read that needs the lock of this machine.
+    pub fn prepare_read(&mut self, read: &Read) -> Result<PreparedRead, ReadError> {
+        let lease_wait = lock(&self.lease).wait(self.setup.clock.now());
+        PreparedRead::new(self.volume_for(read)?, read.range(), lease_wait)
+    }
+
+    /// Identifies the writes that this replica has applied.
+    pub fn summary(&self) -> Lineage {
+        self.state.lineage.summary(&self.state.header)
+    }
+
+    /// Whether this replica has applied the writes of the one with this [`Machine::summary`].
+    pub fn ancestry(&self, summary: &Lineage) -> Ancestry {
+        self.state.lineage.ancestry(&self.state.header, summary)
+    }
+
+    fn volume_for(&mut self, read: &Read) -> Result<&mut Volume, ReadError> {
         if !self.is_exact() || read.blocks > READ_BLOCKS_MAX {
             return Err(ReadError::Unavailable);
         }
         self.state.header.check_read(read)?;
-        let volume = self.volume().map_err(|_| ReadError::Unavailable)?;
-        let data = volume.read(&read.range());
-        if data.is_err() {
-            self.publish();
-        }
-        let lease_wait = self.lease.wait(self.setup.clock.now());
-        Ok(ReadOutput::new(data?, lease_wait))
+        self.volume().map_err(|_| ReadError::Unavailable)
     }
 
     /// Makes everything durable.
@@ -148,6 +185,10 @@ impl Machine {
     }
 
     fn on_saved(&mut self) {
+        // The log was trimmed, and snapshots were accepted, on the strength of these.
+        debug_assert!(self.state.index >= self.status.saved.0);
+        debug_assert!(self.covered() >= self.status.covered.0);
+
         self.unsaved_bytes = 0;
         self.status.saved = Index(self.state.index);
         self.status.covered = Index(self.covered());
@@ -183,13 +224,29 @@ impl Machine {
         self.status.applied = Index(self.state.index);
         self.status.header = self.state.header;
         self.status.is_exact = self.is_exact();
-        if let Some(volume) = &self.volume {
+        self.status.members = self.members().collect();
+        if let Some(volume) = &mut self.volume {
+            if self.status.is_exact && self.status.has_file_system_errors.is_none() {
+                let first_block = volume.first_block();
+                self.status.has_file_system_errors = first_block.as_deref().map(ext4::has_errors);
+            }
             self.status.used_bytes = bytes_of(volume.extents.used_blocks);
             self.status.corrupt_blocks = volume.extents.table.corrupt.values().sum();
         }
+        debug_assert!(self.status.saved <= self.status.applied);
+        assert!(self.status.saved <= self.status.covered);
+
         self.published.send_if_modified(|published| {
             std::mem::replace(published, self.status.clone()) != self.status
         });
+    }
+
+    fn members(&self) -> impl Iterator<Item = NodeId> {
+        let conf = &self.state.conf;
+        conf.voters
+            .iter()
+            .chain(&conf.learners)
+            .map(|id| NodeId(*id))
     }
 
     pub(crate) fn dir(&self) -> PathBuf {
@@ -209,7 +266,9 @@ impl Machine {
     }
 
     fn set_state(&mut self, state: State) {
-        self.lease = LeaseTimer::new(&state.header, self.setup.clock.now());
+        assert!(state.index > 0, "only a state with entries is loaded");
+        *lock(&self.lease) = LeaseTimer::new(&state.header, self.setup.clock.now());
+        self.status.has_file_system_errors = None;
         self.state = state;
     }
 
@@ -223,10 +282,15 @@ impl Machine {
     /// After an error, the same entry must be applied again.
     fn apply_entry(&mut self, committed: &Committed) -> Result<AppliedEntry<Bytes>, Error> {
         let Committed { entry, conf } = committed;
-        debug_assert_eq!(entry.index, self.position().0.0 + 1);
+        let (Index(index), Term(term)) = self.position();
+        debug_assert_eq!(entry.index, index + 1, "entries are applied in order");
+        debug_assert!(entry.term >= term, "terms never decrease along a log");
+
         let mut outcome = None;
         if let Some(conf) = conf {
             self.state.conf = conf.clone();
+            // This replica may have been no member until now.
+            lock(&self.lease).assume_renewal(&self.state.header, self.setup.clock.now());
         } else if !entry.data.is_empty() {
             let verdict = self.run(entry.index, entry.data.clone())?;
             outcome = Some(self.state.header.outcome(verdict));
@@ -253,15 +317,33 @@ impl Machine {
         let Some(command) = Command::from_bytes(data) else {
             return Ok(Verdict::Invalid);
         };
-        let mut header = self.state.header;
+        let before = self.state.header;
+        let mut header = before;
         let verdict = header.apply(&command);
+        debug_assert!(verdict == Verdict::Applied || header == before);
+        debug_assert!(header.size_blocks >= before.size_blocks);
+
         if let (Command::Write(write), Verdict::Applied) = (&command, verdict) {
             self.volume()?.write(index, &write.changes)?;
+            self.observe_superblock(&write.changes);
         }
         self.state.header = header;
+        self.state.lineage.advance(&before, &header);
+
         let now = self.setup.clock.now();
-        self.lease.applied(&command, verdict, &header, now);
+        let mut lease = lock(&self.lease);
+        if !self.members().any(|node| node == self.setup.node) {
+            lease.assume_renewal(&before, now);
+        }
+        lease.applied(&command, verdict, &header, now);
         Ok(verdict)
+    }
+
+    fn observe_superblock(&mut self, changes: &[Change]) {
+        if let Some(change) = changes.iter().rfind(|change| change.first_block == 0) {
+            let first_block = change.data.get(..BLOCK_BYTES).unwrap_or_default();
+            self.status.has_file_system_errors = Some(ext4::has_errors(first_block));
+        }
     }
 
     fn result(&self) -> Applied<Self> {
@@ -284,6 +366,7 @@ impl StateMachine for Machine {
     const SAVES_STATE: bool = true;
 
     fn load_saved(&mut self, is_log_whole: bool) -> Result<Option<Position>, LoadError> {
+        assert!(self.volume.is_none(), "a machine is opened only once");
         let dir = self.dir();
         let (state, table) = match checkpoint::load(&dir, self.setup.group) {
             Ok((state, table)) if state.index > 0 => (Ok(state), table),
@@ -345,6 +428,7 @@ impl StateMachine for Machine {
             Err(error) => return Ok(shortage(error.to_string())),
         };
         let (index, covered) = (state.index, self.covered());
+        debug_assert!(index >= self.state.index, "a snapshot would undo entries");
         let volume = self.volume().map_err(|error| error.to_string())?;
         if covered < index {
             // The checkpoint was lost. Without this file, the replica asks for a resync.

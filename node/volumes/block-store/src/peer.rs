@@ -90,7 +90,11 @@ impl ExtentData {
                 && change.range().end <= all.end
                 && change.data.len() as u64 == bytes_of(change.blocks)
         };
-        if self.page.sums.len() > EXTENT_BLOCKS || !self.blocks.iter().all(fits) {
+        let page = &self.page;
+        if page.sums.len() > EXTENT_BLOCKS || page.lost_at > page.version {
+            return Err(malformed());
+        }
+        if !self.blocks.iter().all(fits) {
             return Err(malformed());
         }
         Ok(())

@@ -61,6 +61,7 @@ impl Pass {
             }));
         }
         let volume = machine.volume()?;
+        assert!(self.pages.len() <= self.queue.len());
         if self.queue.is_empty() {
             let table = &mut volume.extents.table;
             table.copied = table.copied.max(self.covered);
@@ -155,6 +156,7 @@ impl Machine {
 /// Replaces an extent by a later version. `data` has the blocks that differ from `present`.
 fn update(volume: &mut Volume, mut present: Page, data: ExtentData) -> Result<(), Error> {
     let ExtentData { mut page, blocks } = data;
+    assert_eq!(present.number, page.number);
     let old = volume.page(page.number)?;
     if old.version >= page.version {
         return Ok(());

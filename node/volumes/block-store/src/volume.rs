@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::path::Path;
 
 /// The directory of these files in that of their group.
-pub(crate) const DIR: &str = "volume";
+pub const DIR: &str = "volume";
 
 pub(crate) struct Volume {
     pub(crate) image: Image,
@@ -63,9 +63,25 @@ impl Volume {
         Ok(data.into())
     }
 
+    /// None if it fails its checksum. That is normal during the replay of the log, so it is not
+    /// reported as corruption.
+    pub(crate) fn first_block(&mut self) -> Option<Bytes> {
+        let used = self.page(0).ok()?.used_in(&(0..1));
+        let mut verified = self.image.read_verified(&used);
+        let data = verified.intact.pop().map(|block| block.data);
+        verified
+            .corrupt
+            .is_empty()
+            .then(|| data.unwrap_or_default())
+    }
+
     /// Stores the changes of the entry `index`. Checksums and versions change only after all blocks
     /// are written, so that neither a checkpoint nor a peer gets half an entry.
     pub(crate) fn write(&mut self, index: u64, changes: &[Change]) -> Result<(), Error> {
+        assert!(
+            index > 0,
+            "version zero means that an extent was never written"
+        );
         self.extents.make_room()?;
         let mut pages: BTreeMap<u32, Page> = BTreeMap::new();
         for change in changes {
@@ -91,11 +107,16 @@ impl Volume {
                 page.version = index;
             }
         }
-        pages.into_values().for_each(|page| self.extents.put(page));
+
+        for page in pages.into_values() {
+            assert_eq!(page.version, index);
+            self.extents.put(page);
+        }
         Ok(())
     }
 
     fn write_blocks(&mut self, page: &mut Page, change: &Change) -> io::Result<()> {
+        assert_eq!(within(page.number, &change.range()), change.range());
         let old = page.used_in(&change.range());
         let new: Vec<BlockSum> = sums_of(change).filter(|block| block.sum != ZERO).collect();
         old.iter().for_each(|old| page.set(old.block, ZERO));

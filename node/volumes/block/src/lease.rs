@@ -4,8 +4,13 @@
 //! runs its tasks only under a lease, which it counts from the moment at which it *sent* a renewal.
 //! Every replica applies that renewal later, and before the successor's `Attach`. So any replica
 //! that has applied the `Attach` knows an upper bound, on its own monotonic clock.
+//!
+//! An entry costs each replica a sync. So an idle writer renews outside the log: *all* members must
+//! grant that, each before it has the successor's `Attach`, and each then knows the same bound. If
+//! one of them does not, the renewal goes through the log. The first renewal of an epoch always
+//! does, so a replica that restarts finds it there, and assumes that it has just granted another.
 
-use crate::command::Command;
+use crate::command::{Attachment, Command};
 use crate::header::{Header, Verdict};
 use base::time::Instant;
 use std::time::Duration;
@@ -40,10 +45,27 @@ impl LeaseTimer {
         }
         match command {
             Command::Attach(_) => self.older_until = self.all_until,
-            Command::Renew(_) => self.all_until = self.all_until.max(expiry(header, now)),
+            Command::Renew(_) => self.assume_renewal(header, now),
             Command::Detach(_) => *self = LeaseTimer::default(),
             Command::Write(_) | Command::Formatted(_) | Command::Grow(_) => {}
         }
+    }
+
+    /// Records a renewal outside the log, and returns whether `writer` may have it.
+    ///
+    /// The caller must then check that its log has no entry after `header`. Such an entry could be
+    /// an `Attach` that it had applied before a restart.
+    pub fn grant(&mut self, writer: Attachment, header: &Header, now: Instant) -> bool {
+        if !header.is_writer(writer) {
+            return false;
+        }
+        self.assume_renewal(header, now);
+        true
+    }
+
+    /// For a replica that may have missed renewals outside the log, because it was no member.
+    pub fn assume_renewal(&mut self, header: &Header, now: Instant) {
+        self.all_until = self.all_until.max(expiry(header, now));
     }
 
     /// How long the writer of the current epoch must still wait.

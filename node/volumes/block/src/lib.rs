@@ -2,19 +2,23 @@
 //!
 //! Reading order: [`command`], the log entries; [`header`], the state machine that accepts or
 //! refuses them; [`lease`], how long a new writer waits for the previous one; [`writer`], the
-//! writer's side of both; [`protocol`], the messages between a device and its storage process.
+//! writer's side of both; [`protocol`], the messages between a device and its storage process;
+//! [`lineage`], whether one replica has all writes of another; [`ext4`], its error flag.
 //!
 //! This crate is pure. `block-store` stores the blocks, and `device` writes and reads them.
 
 pub mod command;
+pub mod ext4;
 pub mod header;
 pub mod lease;
+pub mod lineage;
 pub mod protocol;
 pub mod writer;
 
 pub use command::{Attach, Attachment, Change, Command, Write};
 pub use header::{Header, Outcome, Verdict};
 pub use lease::LeaseTimer;
+pub use lineage::{Ancestry, Lineage};
 pub use protocol::{Read, ReadError, ReadOutput};
 pub use writer::{AttachStep, WriterLease};
 

@@ -144,3 +144,15 @@ fn nobody_waits_after_a_detach() {
     replica.attach(SECOND, 6);
     assert_eq!(replica.wait_ms(), 0);
 }
+
+#[test]
+fn successor_waits_for_a_renewal_outside_the_log() {
+    let mut replica = Replica::attached();
+    replica.now = Instant(Duration::from_secs(60));
+    assert!(!replica.timer.grant(SECOND, &replica.header, replica.now));
+    assert!(replica.timer.grant(FIRST, &replica.header, replica.now));
+
+    replica.attach(SECOND, 5);
+    assert_eq!(replica.timer.wait(replica.now).as_millis(), 4_500);
+    assert!(!replica.timer.grant(FIRST, &replica.header, replica.now));
+}

@@ -6,7 +6,7 @@ mod snapshots;
 
 use crate::image::{Image, bytes_of};
 use crate::{Machine, Pass, Setup, Status};
-use base::types::{ClusterId, GroupId, Index, Term};
+use base::types::{ClusterId, GroupId, Index, NodeId, Term};
 use block::{Attach, Attachment, BLOCK_BYTES, Change, Command, Read, ReadError, Write};
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry};
@@ -100,6 +100,7 @@ fn machine(dir: &Path) -> Machine {
     Machine::new(Setup {
         cluster: ClusterId(7),
         group: GROUP,
+        node: NodeId(1),
         group_dir: dir.to_owned(),
         first: ((Index(1), Term(1)), ConfState::default()),
         clock: rt::Clock::new(StoppedClock),
@@ -163,13 +164,16 @@ impl Node {
     }
 
     fn read(&mut self, block: u64) -> Result<u8, ReadError> {
-        let output = self.machine.read(&Read {
+        let read = Read {
             attachment: WRITER,
             sequence: 0,
             first_block: block,
             blocks: 1,
-        })?;
-        Ok(value_of(&output.data))
+        };
+        let unlocked = self.machine.prepare_read(&read)?.finish();
+        let output = self.machine.read(&read);
+        assert!(unlocked.as_ref() == output.as_ref().ok());
+        Ok(value_of(&output?.data))
     }
 
     fn overwrite(&self, name: &str, block: u64, value: u8) {
