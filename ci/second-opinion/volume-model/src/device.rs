@@ -5,6 +5,7 @@
 //! device that crashes or freezes is one that takes no more steps.
 
 use crate::clock::Clock;
+use crate::replica::Role;
 use base::time::Instant;
 use block::{
     Attach, AttachStep, Attachment, Change, Command, Outcome, Read, Verdict, Write, WriterLease,
@@ -48,6 +49,8 @@ pub struct Call {
     sent: Instant,
     /// It is on its way back.
     pub response: Option<Response>,
+    /// The replica that has granted this renewal outside the log, while the other one has not.
+    pub granted_by: Option<Role>,
 }
 
 #[derive(Clone, Copy, PartialEq, Hash)]
@@ -96,6 +99,10 @@ impl Device {
     /// The epoch that it has, or asks for.
     pub fn epoch(&self) -> u64 {
         self.attach.attachment.epoch
+    }
+
+    pub fn attachment(&self) -> Attachment {
+        self.attach.attachment
     }
 
     /// Whether its tasks may run.
@@ -149,6 +156,7 @@ impl Device {
             request,
             sent: self.clock.now,
             response: None,
+            granted_by: None,
         };
         self.calls.insert(position, call);
     }
@@ -233,7 +241,7 @@ impl Hash for Device {
 
         self.calls.len().hash(hasher);
         for call in &self.calls {
-            (call.request, call.response).hash(hasher);
+            (call.request, call.response, call.granted_by).hash(hasher);
             if call.request == Request::Propose(Proposal::Renew) {
                 self.lease_after(call).hash(hasher);
             }

@@ -7,8 +7,8 @@
 //! [`replica`] and [`device`], which call that crate; [`model`], the network and the faults;
 //! [`properties`].
 //!
-//! Not modelled: Raft, disks, resyncs, forced promotions, the device's write buffer, growth,
-//! formatting, and the time that it takes to freeze tasks.
+//! Not modelled: Raft, disks, resyncs, changes of members, forced promotions, the device's write
+//! buffer, growth, formatting, and the time that it takes to freeze tasks.
 
 mod clock;
 mod device;
@@ -51,6 +51,7 @@ fn searches() -> Vec<Volume> {
         name: "",
         devices: Vec::new(),
         has_leases: true,
+        has_grants: false,
         batches_max: 0,
         calls_max: 1,
         lag_max: 0,
@@ -73,6 +74,14 @@ fn searches() -> Vec<Volume> {
             name: "failover",
             devices: vec![device(1, LEASE, SLOW), device(2, LEASE, FAST)],
             lag_max: 2,
+            ..base.clone()
+        },
+        // The same with renewals outside the log.
+        Volume {
+            name: "idle",
+            devices: vec![device(1, LEASE, SLOW), device(2, LEASE, FAST)],
+            has_grants: true,
+            lag_max: 1,
             ..base.clone()
         },
         // Responses that overtake each other, and a successor with a shorter lease.

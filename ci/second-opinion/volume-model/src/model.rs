@@ -22,6 +22,8 @@ pub struct Volume {
     pub devices: Vec<Setup>,
     /// Whether time passes and devices renew leases.
     pub has_leases: bool,
+    /// Whether they also renew them outside the log.
+    pub has_grants: bool,
     /// Batches that each device writes.
     pub batches_max: u64,
     /// Requests for which a device waits at the same time.
@@ -51,6 +53,8 @@ pub enum Action {
     CommitLate(DeviceId, Proposal),
     /// A replica responds to the read of this call.
     ServeRead(DeviceId, usize, Role),
+    /// A replica grants the renewal of this call outside the log. The second grant completes it.
+    Grant(DeviceId, usize, Role),
     Receive(DeviceId, usize),
     /// The device gives up on this call, as after a leader change or a lost message.
     Timeout(DeviceId, usize),
@@ -151,7 +155,13 @@ impl Volume {
             actions.push(Action::Timeout(id, index));
             match (call.request, call.response) {
                 (_, Some(_)) => actions.push(Action::Receive(id, index)),
-                (Request::Propose(_), None) => actions.push(Action::Commit(id, index)),
+                (Request::Propose(proposal), None) => {
+                    actions.push(Action::Commit(id, index));
+                    if self.has_grants && proposal == Proposal::Renew && device.has_held_lease {
+                        let roles = self.roles().filter(|role| call.granted_by != Some(*role));
+                        actions.extend(roles.map(|role| Action::Grant(id, index, role)));
+                    }
+                }
                 (Request::Read { .. }, None) => {
                     actions.extend(self.roles().map(|role| Action::ServeRead(id, index, role)));
                 }
@@ -183,6 +193,7 @@ impl State {
                 self.commit(id, proposal);
             }
             Action::ServeRead(id, call, role) => self.serve_read(id, call, role),
+            Action::Grant(id, call, role) => self.grant(id, call, role),
             Action::Receive(id, call) => self.devices[id].receive(call),
             Action::Timeout(id, call) => {
                 self.devices[id].calls.remove(call);
@@ -201,6 +212,9 @@ impl State {
             Action::ChangeLeader => {
                 let deposed = self.leader;
                 self.leader = std::mem::replace(self.replica(Role::Follower), deposed);
+                for call in self.devices.iter_mut().flat_map(|device| &mut device.calls) {
+                    call.granted_by = call.granted_by.map(Role::other);
+                }
             }
             Action::Restart(role) => self.replica(role).restart(),
             Action::Tick => {
@@ -226,6 +240,20 @@ impl State {
             self.observer.on_refused(self.leader != before);
         }
         outcome
+    }
+
+    fn grant(&mut self, id: DeviceId, call: usize, role: Role) {
+        let writer = self.devices[id].attachment();
+        let Some(outcome) = self.replica(role).grant(writer) else {
+            return;
+        };
+
+        let call = &mut self.devices[id].calls[call];
+        if call.granted_by.take() == Some(role.other()) {
+            call.response = Some(Response::Committed(outcome));
+        } else {
+            call.granted_by = Some(role);
+        }
     }
 
     fn serve_read(&mut self, id: DeviceId, call: usize, role: Role) {

@@ -3,17 +3,26 @@
 use crate::clock::{Clock, FAST};
 use crate::model::{DEVICES_MAX, DeviceId};
 use base::time::Instant;
-use block::{Attach, Command, Header, LeaseTimer, Outcome, Read, ReadError, Verdict};
+use block::{Attach, Attachment, Command, Header, LeaseTimer, Outcome, Read, ReadError, Verdict};
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 /// Stands in for the blocks: how many batches of each device a replica has stored.
 pub type Image = [u8; DEVICES_MAX];
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Hash)]
 pub enum Role {
     Leader,
     Follower,
+}
+
+impl Role {
+    pub fn other(self) -> Role {
+        match self {
+            Role::Leader => Role::Follower,
+            Role::Follower => Role::Leader,
+        }
+    }
 }
 
 /// The part of `block_store::Machine` that needs no disk.
@@ -50,6 +59,20 @@ impl Replica {
             verdict: verdict.into(),
             header: self.header,
         }
+    }
+
+    /// A renewal outside the log. Unlike the product, the model grants it at any applied index.
+    pub fn grant(&mut self, writer: Attachment) -> Option<Outcome> {
+        let is_granted = self.timer.grant(writer, &self.header, self.clock.now);
+        is_granted.then_some(Outcome {
+            verdict: Verdict::Applied.into(),
+            // The product responds with a header from before the grants.
+            header: Header {
+                attachment: writer,
+                is_attached: true,
+                ..self.header
+            },
+        })
     }
 
     /// Returns how long the reader must wait for the leases of older epochs.

@@ -1,11 +1,14 @@
 //! What the tasks of a storage process share.
 
 use crate::devices::Devices;
+use crate::readers::Readers;
 use crate::snapshots::Snapshots;
 use crate::space::Space;
+use crate::windows::Windows;
 use base::knobs::Knobs;
 use base::sync::lock;
 use base::types::{GroupId, Incarnation, Index, NodeId, Term};
+use block::LeaseTimer;
 use block_store::{Machine, Status};
 use cluster_types::storage::{DesiredState, Group, StorageReport};
 use host::Groups;
@@ -16,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use transport::Transport;
 
 const RELEASED_OFFERS_MAX: usize = 16;
@@ -31,11 +34,11 @@ pub(crate) struct Context {
     pub groups: Groups,
     pub transport: Transport,
     pub devices: Devices,
+    pub windows: Windows,
     pub space: Space,
     /// Measures the disk, also while the other threads are busy.
     pub space_thread: IoThread,
-    /// For the reads of devices and peers.
-    pub read_thread: IoThread,
+    pub readers: Readers,
     /// For resyncs, the scrub and snapshots.
     pub copy_thread: IoThread,
     /// The replicas share the rate of the scrub, and that of the copies from each peer.
@@ -61,6 +64,10 @@ pub(crate) struct Context {
     pub may_lead: AtomicBool,
     /// Set when the process must end.
     pub end: Mutex<Option<Result<(), String>>>,
+    /// Why the log must not be used again: one of its replicas has writes that its group lacks.
+    pub divergence: Mutex<Option<String>>,
+    /// The groups that were made of such replicas, for the reconciler to save and open.
+    pub split_off: Mutex<Vec<Group>>,
     roles: watch::Receiver<GroupRoles>,
     released: mpsc::Sender<Offer>,
 }
@@ -78,6 +85,8 @@ pub(crate) enum Service {
     Store,
     Monitor,
     Space,
+    Renewal,
+    Divergence,
 }
 
 /// A running replica.
@@ -85,9 +94,12 @@ pub(crate) struct Replica {
     pub group: GroupId,
     pub machine: Arc<Mutex<Machine>>,
     pub status: watch::Receiver<Status>,
+    pub lease: Arc<Mutex<LeaseTimer>>,
     pub resync: crate::resync::State,
     /// The latest offer. Raft sees none before [`Context::release_offer`].
     pub offers: watch::Sender<Option<Offer>>,
+    /// Signals that it has become current.
+    pub has_caught_up: Notify,
     /// They end before the files are deleted.
     pub tasks: TaskGroup,
     /// Whether it is a current voter that stays.
@@ -128,10 +140,11 @@ impl Context {
             groups,
             transport: shared.transport.clone(),
             devices: Devices::default(),
+            windows: Windows::new(shared.env.clock.clone(), &shared.knobs),
             space: Space::default(),
             space_thread: shared.env.io_threads.open("volume space"),
             worker_dir: worker_dir.to_owned(),
-            read_thread: shared.env.io_threads.open("volume reads"),
+            readers: Readers::new(shared.env.io_threads.clone()),
             copy_thread: shared.env.io_threads.open("volume copies"),
             scrub_turn: tokio::sync::Mutex::default(),
             fetch_turns: Mutex::default(),
@@ -151,6 +164,8 @@ impl Context {
             full_groups: Mutex::default(),
             may_lead: AtomicBool::new(true),
             end: Mutex::default(),
+            divergence: Mutex::default(),
+            split_off: Mutex::default(),
             released: release,
         };
         (Arc::new(context), Queues { requests, released })
@@ -201,6 +216,10 @@ impl Context {
 
     /// Gives an offer to Raft.
     pub(crate) async fn release_offer(&self, offer: Offer) {
+        if let Some(replica) = self.replica(offer.group) {
+            // Raft discards its log, and acknowledges all entries up to the snapshot.
+            assert!(replica.status.borrow().covered >= offer.index);
+        }
         // The event loop may have ended.
         drop(self.released.send(offer).await);
     }

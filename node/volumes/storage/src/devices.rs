@@ -4,11 +4,12 @@
 //! repeats each request that fails.
 
 use crate::context::{Context, Service};
+use crate::renewals;
 use base::error::{Code, Error};
 use base::sync::lock;
 use base::types::{GroupId, NodeId};
 use block::protocol::{Operation, READ_BLOCKS_MAX, Reply, Request, Response, frame};
-use block::{Command, Read, ReadError, ReadOutput};
+use block::{Attachment, Command, Outcome, Read, ReadError, ReadOutput, Verdict};
 use block_store::Status;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -66,6 +67,10 @@ impl Devices {
     }
 }
 
+/// The writer whose renewal through the log was the last command on a connection. Each other
+/// command replaces the value by a new one, so that a late response cannot set it.
+type IdleWriter = Arc<Mutex<Option<(GroupId, Attachment)>>>;
+
 struct QueuedWrite {
     id: u64,
     group: GroupId,
@@ -108,16 +113,27 @@ async fn receive(
     started: mpsc::Sender<Pending>,
 ) -> io::Result<()> {
     let mut reader = BufReader::new(reader);
+    let mut idle = IdleWriter::default();
     loop {
         let request: Request = device::read_frame(&mut reader).await?;
         let (id, group) = (request.id, GroupId(request.group));
         let response = match request.operation {
-            Some(Operation::Propose(command)) if is_write(&command) => {
-                let write = QueuedWrite { id, group, command };
-                writes.send(write).await.map_err(closed)?;
-                continue;
-            }
-            Some(Operation::Propose(command)) => propose(context, id, group, command),
+            Some(Operation::Propose(command)) => match Command::from_bytes(command.clone()) {
+                Some(Command::Renew(writer)) => {
+                    let renewing = renew(Arc::clone(context), group, writer, Arc::clone(&idle));
+                    response_to(id, renewing)
+                }
+                Some(Command::Write(_)) => {
+                    idle = IdleWriter::default();
+                    let write = QueuedWrite { id, group, command };
+                    writes.send(write).await.map_err(closed)?;
+                    continue;
+                }
+                _ => {
+                    idle = IdleWriter::default();
+                    response_to(id, propose(context, group, command))
+                }
+            },
             Some(Operation::Read(read)) => {
                 let context = Arc::clone(context);
                 response_to(id, async move {
@@ -142,12 +158,23 @@ async fn propose_writes(
         if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
             clock.sleep(delay).await;
         }
+        let replicas = context.with_group(group, |group| group.replicas.clone());
+        let admitting = (context.windows).admit(group, replicas.unwrap_or_default(), command.len());
+        let permit = admitting.await;
+
         let response = if context.devices.is_held(group) {
             retry(id, "taking a snapshot")
         } else if context.space.is_overdrawn(group) {
             retry(id, "the stack has exceeded its disk space")
         } else {
-            propose(context, id, group, command)
+            let proposing = propose(context, group, command);
+            response_to(id, async move {
+                let reply = proposing.await;
+                if let (Some(permit), Reply::Committed(_)) = (permit, &reply) {
+                    permit.committed();
+                }
+                reply
+            })
         };
         started.send(response).await.map_err(closed)?;
     }
@@ -170,22 +197,41 @@ async fn respond(
     }
 }
 
-fn is_write(command: &Bytes) -> bool {
-    matches!(
-        Command::from_bytes(command.clone()),
-        Some(Command::Write(_))
-    )
-}
-
 /// Queues the command immediately, so that batches keep their order.
-fn propose(context: &Context, id: u64, group: GroupId, command: Bytes) -> Pending {
+fn propose(
+    context: &Context,
+    group: GroupId,
+    command: Bytes,
+) -> impl Future<Output = Reply> + use<> {
     let outcome = context.propose(group, command.into());
-    response_to(id, async move {
+    async move {
         match outcome.await {
             Ok(outcome) => Reply::Committed(outcome),
             Err(error) => Reply::Retry(error.message),
         }
-    })
+    }
+}
+
+/// Only an idle writer renews outside the log. One whose writes cannot commit must lose its lease.
+async fn renew(
+    context: Arc<Context>,
+    group: GroupId,
+    writer: Attachment,
+    idle: IdleWriter,
+) -> Reply {
+    let is_idle = *lock(&idle) == Some((group, writer));
+    if is_idle && let Some(outcome) = renewals::renew(&context, group, writer).await {
+        return Reply::Committed(outcome);
+    }
+
+    *lock(&idle) = None;
+    let reply = propose(&context, group, Command::Renew(writer).to_vec().into()).await;
+    if let Reply::Committed(outcome) = &reply
+        && Outcome::decode(outcome.clone()).is_ok_and(|it| it.verdict() == Verdict::Applied)
+    {
+        *lock(&idle) = Some((group, writer));
+    }
+    reply
 }
 
 fn retry(id: u64, reason: &str) -> Pending {
@@ -244,8 +290,17 @@ async fn read_local(context: &Context, group: GroupId, read: Read) -> ReadResult
         return Err(ReadError::Behind);
     }
     let machine = Arc::clone(&replica.machine);
-    let job = context.read_thread.run(move || lock(&machine).read(&read));
-    job.await.unwrap_or(Err(ReadError::Unavailable))
+    let job = context.readers.run(move || {
+        let prepared = lock(&machine).prepare_read(&read)?;
+        match prepared.finish() {
+            Some(output) => Ok(output),
+            None => lock(&machine).read(&read),
+        }
+    });
+
+    let output = job.await.unwrap_or(Err(ReadError::Unavailable))?;
+    assert_eq!(output.data.len(), read.blocks as usize * block::BLOCK_BYTES);
+    Ok(output)
 }
 
 async fn read_from(context: &Context, peer: NodeId, group: GroupId, read: Read) -> ReadResult {

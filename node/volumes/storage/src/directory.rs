@@ -14,7 +14,7 @@ use base::disk_error::is_unreadable;
 use base::files::{replace, sync_dir};
 use base::knobs::Knobs;
 use base::types::{GroupId, Incarnation, NodeId};
-use cluster_types::storage::DesiredState;
+use cluster_types::storage::{DesiredState, Group};
 use host::datadir::{self, DirLock, Dirs, IdentityFile, Volumes};
 use host::log_writer::wal_options;
 use serde::{Deserialize, Serialize};
@@ -77,6 +77,25 @@ impl Saved {
             }
         }
         self.desired = desired;
+    }
+
+    /// Adds a group that this process has created, unless it is known or was deleted.
+    pub(crate) fn add(&mut self, group: Group) {
+        let groups = &mut self.desired.groups;
+        if !groups.iter().any(|known| known.id == group.id) && !self.deleted.contains(&group.id) {
+            groups.push(group);
+            groups.sort_by_key(|group| group.id);
+        }
+    }
+
+    /// Panics if a deleted replica could be opened as if it had never existed, and vote again.
+    fn check_invariants(&self) {
+        assert!(self.deleting.is_subset(&self.deleted));
+        assert!(
+            self.deleting
+                .iter()
+                .all(|id| !self.promotions.contains_key(id))
+        );
     }
 }
 
@@ -163,6 +182,7 @@ pub(crate) fn load(groups_dir: &Path) -> io::Result<Saved> {
 }
 
 pub(crate) fn save(dir: &Path, saved: &Saved) -> io::Result<()> {
+    saved.check_invariants();
     let (path, text) = (
         Dirs::new(dir).groups.join(SAVED_FILE),
         with_checksum(&serde_json::to_string(saved)?),
@@ -174,33 +194,8 @@ fn with_checksum(json: &str) -> String {
     format!("{:08x}\n{json}", crc32c::crc32c(json.as_bytes()))
 }
 
-/// Deletes what earlier incarnations have left of `group`, and their logs with the last replica.
-pub(crate) fn remove_corrupt(dir: &Path, group: GroupId) -> Result<(), String> {
-    let own = group.0.to_string();
-    for name in datadir::entry_names(dir)? {
-        if !name.starts_with(CORRUPT_PREFIX) {
-            continue;
-        }
-        let aside = dir.join(name);
-        let mut replicas = datadir::entry_names(&aside)?;
-        replicas.retain(|name| name.parse::<u64>().is_ok());
-        if replicas.contains(&own) {
-            let path = if replicas.len() == 1 {
-                aside
-            } else {
-                aside.join(&own)
-            };
-            std::fs::remove_dir_all(&path)
-                .map_err(|error| format!("{}: {error}", path.display()))?;
-        }
-    }
-    Ok(())
-}
-
 #[test]
 fn only_an_order_removes_a_group() {
-    use cluster_types::storage::Group;
-
     let mut desired = DesiredState::default();
     desired.groups.push(Group {
         id: GroupId(7),

@@ -6,25 +6,31 @@
 //! Reading order: [`run`], here; `directory`, its identity and saved state; `context`, what its
 //! tasks share; `event_loop`; `peers`, requests between processes; [`control`], requests of the
 //! worker; `reconciler`, which opens and deletes replicas; `monitor`, their members and reports;
-//! `outages`; `devices`; `space`, how much a volume may hold; `resync` and `scrub`; `snapshots`,
-//! for backups; [`offline`].
+//! `outages`; `devices`, with their `renewals`, `readers` and `windows`; `space`, how much a volume
+//! may hold; `resync` and `scrub`; `snapshots`, for backups; `divergence` and `quarantine`, which
+//! keep writes that a group has lost; [`offline`].
 
 mod context;
 pub mod control;
 mod devices;
 mod directory;
+mod divergence;
 mod event_loop;
 mod monitor;
 pub mod offline;
 mod outages;
 mod peers;
+mod quarantine;
+mod readers;
 mod reconciler;
+mod renewals;
 mod resync;
 mod scrub;
 mod snapshots;
 mod space;
 #[cfg(test)]
 mod tests;
+mod windows;
 
 use crate::context::Context;
 use crate::event_loop::EventLoop;
@@ -32,8 +38,9 @@ use crate::peers::PeerAccess;
 use crate::reconciler::Reconciler;
 use base::config::Config;
 use base::knobs::{Knobs, Profile};
+use base::sync::lock;
 use base::types::{ClusterId, Incarnation};
-use host::datadir::{Dirs, mark_log_unusable};
+use host::datadir::{Dirs, conflict, mark_log_unusable};
 use rand_core::Rng;
 use rt::net::{LimitedListener, Listener};
 use rt::{Env, Stream};
@@ -145,10 +152,18 @@ pub async fn run(
     }
     // No job may write to an image after the lock is released.
     context.copy_thread.run(|| ()).await.ok();
-    if let Some(reason) = lost {
+    context.readers.drain().await;
+
+    let divergence = lock(&context.divergence).clone();
+    if let Some(reason) = divergence.clone().or(lost) {
         // If this fails, the next start finds the loss again.
         let dirs = Dirs::new(&setup.dir);
-        let marked = files_thread.run(move || mark_log_unusable(&dirs, &identity, &reason));
+        let marked = files_thread.run(move || {
+            if divergence.is_some() {
+                conflict::mark(&dirs.groups_log, &reason);
+            }
+            mark_log_unusable(&dirs, &identity, &reason)
+        });
         marked.await.map_err(|closed| closed.to_string())??;
     }
     drop(opened.lock);

@@ -1,7 +1,7 @@
 //! The task of a replica that reports its state and, on the leader, changes members and size.
 
 use crate::context::{Context, Replica, Service};
-use crate::{directory, peers};
+use crate::peers;
 use base::error::Error;
 use base::sync::lock;
 use base::types::{Consistency, GroupId, NodeId, Role, Term};
@@ -79,7 +79,6 @@ struct Monitor {
     saved_at: Instant,
     /// The leader that was last pinged, and when.
     last_ping: (NodeId, Instant),
-    has_removed_corrupt: bool,
 }
 
 pub(crate) async fn run(context: Arc<Context>, replica: Arc<Replica>) {
@@ -92,7 +91,6 @@ pub(crate) async fn run(context: Arc<Context>, replica: Arc<Replica>) {
         leader_seen_at: clock.now(),
         saved_at: clock.now(),
         last_ping: (NodeId(0), clock.now()),
-        has_removed_corrupt: false,
     };
     loop {
         let pause = monitor.check().await.unwrap_or_else(|error| {
@@ -121,12 +119,16 @@ impl Monitor {
         let state = self.next_state(&raft, &image).await;
         if std::mem::replace(&mut self.state, state) != state {
             tracing::info!(volume = %group.volume, %state, "the state of a replica has changed");
+            if state == ReplicaState::Current {
+                self.replica.has_caught_up.notify_one();
+            }
         }
+        debug_assert!(state != ReplicaState::Current || image.is_exact);
         self.report(&group, &raft, &image);
         let is_current_voter = state == ReplicaState::Current && raft.voters.contains(&context.me);
         let may_lead = is_current_voter && group.replicas.contains(&context.me);
         self.replica.may_lead.store(may_lead, Ordering::Relaxed);
-        self.free_space(&image, is_current_voter).await?;
+        self.save_if_due(&image).await?;
         if raft.is_quiet && !context.is_reachable(raft.leader) {
             context.groups.report_lost(id, raft.leader).await?;
         }
@@ -225,6 +227,7 @@ impl Monitor {
             own.version = group.version;
             own.volume.clone_from(&group.volume);
             own.is_partial = group.is_partial;
+            own.diverged_from = group.diverged_from;
             own.is_leader = raft.is_confirmed;
             own.term = raft.term;
             own.voters = raft.voters.iter().copied().collect();
@@ -240,34 +243,19 @@ impl Monitor {
             own.size_bytes = image.header.size_bytes();
             own.allocated_bytes = image.used_bytes;
             own.corrupt_blocks = image.corrupt_blocks;
+            own.has_file_system_errors = image.has_file_system_errors == Some(true);
             own.rebuilt_percent = image.resync.map_or(0, |progress| {
                 (progress.done_bytes * 100 / progress.total_bytes.max(1)).min(100) as u8
             });
         });
     }
 
-    /// Lets the log shrink, and deletes the copy that this replica has replaced.
-    async fn free_space(&mut self, image: &Status, is_current_voter: bool) -> Result<(), Error> {
-        let (context, group) = (&self.context, self.replica.group);
-        let now = context.env.clock.now();
+    /// Lets the log shrink.
+    async fn save_if_due(&mut self, image: &Status) -> Result<(), Error> {
+        let now = self.context.env.clock.now();
         if image.saved < image.applied && now.since(self.saved_at) >= SAVE_INTERVAL {
             self.saved_at = now;
-            context.groups.save(group).await?;
-        }
-        // A leader has added this node, so a quorum works without the old copy. That is still kept
-        // as a last resort, unless the rebuild needs its space.
-        let is_in_the_way = context.leader(group) != NodeId(0)
-            && context.report.borrow().disk_free_bytes < context.knobs.disk_low_bytes * 4;
-        if (is_current_voter || is_in_the_way)
-            && !std::mem::replace(&mut self.has_removed_corrupt, true)
-        {
-            let dir = context.dir.clone();
-            let job = context
-                .copy_thread
-                .run(move || directory::remove_corrupt(&dir, group));
-            if let Ok(Err(error)) = job.await {
-                tracing::warn!(%error, "cannot delete a replica whose log was lost");
-            }
+            self.context.groups.save(self.replica.group).await?;
         }
         Ok(())
     }
@@ -279,6 +267,10 @@ impl Monitor {
         raft: &GroupStatus,
         image: &Status,
     ) -> Result<(), Error> {
+        assert!(
+            group.promotion.is_some(),
+            "only an operator may give up writes"
+        );
         if raft.is_confirmed && raft.voters == [self.context.me] {
             *lock(&self.replica.promotion) = group.promotion;
         } else if image.is_exact {

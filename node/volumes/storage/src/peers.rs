@@ -5,7 +5,7 @@
 //! a cut link costs one short pause, and the usual write is not forwarded at all.
 
 use crate::context::{Context, Service};
-use crate::{devices, monitor, resync, space};
+use crate::{devices, divergence, monitor, renewals, resync, space};
 use base::error::{Code, Error};
 use base::sync::lock;
 use base::types::{ClusterId, GroupId, Incarnation, NodeId};
@@ -30,6 +30,8 @@ const DEVICE: u8 = 4;
 const STORE: u8 = 5;
 const MONITOR: u8 = 6;
 const SPACE: u8 = 7;
+const RENEWAL: u8 = 8;
+const DIVERGENCE: u8 = 9;
 
 /// How long leadership stays after a local proposal or an attempted transfer. It is longer than
 /// the interval of renewals, so that a fenced writer cannot draw it away from its successor.
@@ -162,6 +164,8 @@ impl Context {
             Service::Store => STORE,
             Service::Monitor => MONITOR,
             Service::Space => SPACE,
+            Service::Renewal => RENEWAL,
+            Service::Divergence => DIVERGENCE,
         };
         self.send(to, group, kind, request)
     }
@@ -222,6 +226,8 @@ pub(crate) fn on_request(
         Ok(STORE) => Box::pin(resync::on_peer_request(context, from, group, request)),
         Ok(MONITOR) => Box::pin(monitor::on_peer_request(context, from, group, request)),
         Ok(SPACE) => Box::pin(space::on_peer_request(context, group, request)),
+        Ok(RENEWAL) => Box::pin(renewals::on_peer_request(context, group, request)),
+        Ok(DIVERGENCE) => Box::pin(divergence::on_peer_request(context, group, request)),
         _ => refuse(
             Code::InvalidArgument,
             "this version does not support the request",

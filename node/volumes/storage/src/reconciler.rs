@@ -3,7 +3,7 @@
 use crate::context::{Context, Replica};
 use crate::directory::{self, Saved};
 use crate::peers::PeerAccess;
-use crate::{CLUSTER, monitor, resync, scrub};
+use crate::{CLUSTER, divergence, monitor, quarantine, resync, scrub};
 use base::error::Error;
 use base::sync::lock;
 use base::types::{GroupId, Incarnation, NodeId};
@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A replica that cannot be opened for this time is reported as failed.
@@ -86,6 +86,7 @@ impl Reconciler {
                 let update = received.borrow_and_update().clone();
                 self.accept(update);
             }
+            self.add_split_groups();
             self.save().await;
             self.publish_report();
             self.open_replicas().await;
@@ -109,6 +110,14 @@ impl Reconciler {
             self.state.merge(desired);
         }
         self.publish_desired();
+    }
+
+    fn add_split_groups(&mut self) {
+        let groups = std::mem::take(&mut *lock(&self.context.split_off));
+        for group in groups {
+            self.state.add(group);
+            self.publish_desired();
+        }
     }
 
     fn publish_desired(&mut self) {
@@ -202,9 +211,10 @@ impl Reconciler {
             let replica = lock(&context.replicas).remove(&group);
             if let Some(replica) = replica {
                 replica.tasks.stop().await;
-                context.read_thread.run(|| ()).await.ok();
+                context.readers.drain().await;
                 context.copy_thread.run(|| ()).await.ok();
             }
+            assert!(self.durable.deleted.contains(&group), "it could vote again");
             if let Err(error) = context.groups.remove(group).await {
                 tracing::warn!(%group, %error, "cannot delete a replica; trying again");
                 continue;
@@ -238,6 +248,8 @@ impl Reconciler {
 
 async fn open(context: &Arc<Context>, saved: &Saved, group: &Group) -> Result<(), Error> {
     let id = group.id;
+    assert!(!saved.deleting.contains(&id), "it may be partly deleted");
+
     // Restored managers may not know of the deletion. Still, an empty replica must not vote.
     let deleted = saved.deleted.contains(&id).then_some(BOOTSTRAP_POSITION);
     let removed = group.removed_before.max(deleted);
@@ -250,12 +262,14 @@ async fn open(context: &Arc<Context>, saved: &Saved, group: &Group) -> Result<()
     let machine = Machine::new(block_store::Setup {
         cluster: CLUSTER,
         group: id,
+        node: context.me,
         group_dir: context.groups.dir(id),
         first: (BOOTSTRAP_POSITION, ConfState::from((voters, Vec::new()))),
         clock: context.env.clock.clone(),
         checkpoint_bytes: context.knobs.stream_unsaved_bytes / 4,
     });
     let status = machine.subscribe();
+    let lease = machine.lease_timer();
     let machine = Arc::new(Mutex::new(machine));
     let membership = Membership {
         founders,
@@ -271,18 +285,24 @@ async fn open(context: &Arc<Context>, saved: &Saved, group: &Group) -> Result<()
         group: id,
         machine,
         status,
+        lease,
         resync: resync::State::default(),
         offers: watch::Sender::default(),
+        has_caught_up: Notify::new(),
         tasks: context.env.tasks(),
         may_lead: AtomicBool::new(false),
         leads_until: Mutex::default(),
         promotion: Mutex::new(saved.promotions.get(&id).copied()),
     });
-    lock(&context.replicas).insert(id, Arc::clone(&replica));
+    let replaced = lock(&context.replicas).insert(id, Arc::clone(&replica));
+    assert!(replaced.is_none(), "two replicas would share their files");
+
     let tasks = &replica.tasks;
     tasks.spawn(scrub::run(Arc::clone(context), Arc::clone(&replica)));
     tasks.spawn(scrub::repair(Arc::clone(context), Arc::clone(&replica)));
     tasks.spawn(resync::run(Arc::clone(context), Arc::clone(&replica)));
+    tasks.spawn(divergence::run(Arc::clone(context), Arc::clone(&replica)));
+    tasks.spawn(quarantine::run(Arc::clone(context), id));
     tasks.spawn(monitor::run(Arc::clone(context), Arc::clone(&replica)));
     Ok(())
 }

@@ -6,6 +6,7 @@
 //! source slows its writer down, so a resync ends under any load.
 
 use crate::context::{Context, Offer, Replica, Service};
+use crate::divergence;
 use base::error::{Code, Error};
 use base::sync::lock;
 use base::types::{GroupId, Index, NodeId};
@@ -106,6 +107,7 @@ impl Resync<'_> {
         let (context, replica) = (self.context, self.replica);
         let (clock, group) = (&context.env.clock, replica.group);
         let (mut is_released, mut must_verify, mut has_warned) = (false, true, false);
+        let mut is_compared = false;
         loop {
             if self.offers.has_changed().unwrap_or(false)
                 && let Some(newer) = self.take_offer()
@@ -113,15 +115,26 @@ impl Resync<'_> {
                 (offer, is_released) = (newer, false);
             }
             let (index, source) = (offer.index, offer.from);
+            let is_abandoned = clock.now().since(self.offered.1) > self.timeout();
+
+            // Extents are compared by their versions, which mean nothing in another history.
+            if !is_compared && let Err(error) = divergence::check(context, replica, source).await {
+                tracing::debug!(%group, %source, %error, "cannot compare with a resync's source");
+                if is_abandoned {
+                    return;
+                }
+                clock.sleep(PAUSE).await;
+                continue;
+            }
+            is_compared = true;
+
             let status = replica.status.borrow().clone();
             if !is_released && status.covered >= index {
                 tracing::debug!(%group, %index, term = %offer.term, "releasing a snapshot");
                 context.release_offer(offer.clone()).await;
                 is_released = true;
             }
-            if is_released && wait_until_applied(context, replica, index).await
-                || clock.now().since(self.offered.1) > self.timeout()
-            {
+            if is_released && wait_until_applied(context, replica, index).await || is_abandoned {
                 return;
             }
             let result = if status.applied >= index {

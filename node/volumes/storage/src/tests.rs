@@ -8,7 +8,9 @@
 use crate::{Setup, control, run};
 use base::knobs::{Knobs, Profile};
 use base::types::{GroupId, Incarnation, Index, NodeId, Term, WorkerId};
-use cluster_types::storage::{DesiredState, Group, Peer, ReplicaState, StorageReport};
+use cluster_types::storage::{
+    DesiredState, Group, Peer, ReplicaReport, ReplicaState, StorageReport,
+};
 use device::{Device, Limits};
 use prost::Message;
 use rt::{Env, Stream};
@@ -131,7 +133,7 @@ impl Cluster {
         node.ended.await.unwrap().unwrap();
     }
 
-    async fn sync(&mut self, number: u64) -> StorageReport {
+    fn desired(&self, number: u64) -> DesiredState {
         let me = self.peers[&number].node;
         let mut desired = DesiredState {
             identity: Some((me, Incarnation(me.0))),
@@ -148,9 +150,14 @@ impl Cluster {
         if self.discarding.contains(&number) {
             desired.discard.insert(GROUP);
         }
+        desired
+    }
+
+    async fn sync(&mut self, number: u64) -> StorageReport {
+        let desired = self.desired(number);
         let stream = &mut self.nodes.get_mut(&number).unwrap().control;
         let report = control::sync(stream, Some(&desired)).await.unwrap();
-        if let Some(own) = report.replicas.first()
+        if let Some(own) = report.replicas.iter().find(|own| own.group == GROUP)
             && own.is_leader
             && (own.applied, own.term) >= self.voters_at
         {
@@ -187,17 +194,21 @@ impl Cluster {
         self.group.allowed.extend(&wanted);
         self.group.version += 1;
         self.until(numbers, |report| {
-            let own = report.replicas.first();
+            let own = report.replicas.iter().find(|own| own.group == GROUP);
             own.is_some_and(|own| own.state == ReplicaState::Current && own.voters == wanted)
         })
         .await;
     }
 
     async fn attach(&self, number: u64, generation: u64) -> Device {
+        self.attach_group(GROUP, number, generation).await
+    }
+
+    async fn attach_group(&self, group: GroupId, number: u64, generation: u64) -> Device {
         let config = device::Config {
             net: self.env.net.clone(),
             address: self.nodes[&number].devices.clone(),
-            group: GROUP,
+            group,
             generation,
             size_bytes: SIZE_BYTES,
             limits: Limits {
@@ -297,6 +308,78 @@ async fn a_node_that_has_lost_its_log_is_rebuilt_as_a_new_member() {
     cluster.place(&[1, 2, 3]).await;
     cluster.stop(1).await;
     cluster.check(&cluster.attach(3, 2).await, 10).await;
+
+    // The group has all writes of the former replica, so that is deleted.
+    let dir = cluster.dir_of(3);
+    let is_quarantine = |name: &String| name.starts_with("damaged-");
+    let is_deleted = || {
+        !host::datadir::entry_names(&dir)
+            .unwrap()
+            .iter()
+            .any(is_quarantine)
+    };
+    cluster
+        .until(&[3], |report| is_deleted() && report.replicas.len() == 1)
+        .await;
+}
+
+#[tokio::test]
+async fn a_replica_with_writes_that_a_restored_disk_has_lost_is_kept() {
+    let mut cluster = Cluster::new().await;
+    let device = cluster.attach(1, 1).await;
+    cluster.write(&device, 10).await;
+    cluster.stop(2).await;
+    let (dir, snapshot) = (cluster.dir_of(2), cluster.dir.path().join("snapshot"));
+    let mut copy = std::process::Command::new("cp");
+    assert!(
+        copy.arg("-a")
+            .args([&dir, &snapshot])
+            .status()
+            .unwrap()
+            .success()
+    );
+    cluster.start(2).await;
+    cluster.place(&[1, 2, 3]).await;
+
+    cluster.stop(3).await;
+    cluster.write(&device, 50).await;
+    cluster.in_time(device.detach()).await.unwrap();
+    cluster.stop(2).await;
+    cluster.stop(1).await;
+    std::fs::remove_dir_all(&dir).unwrap();
+    std::fs::rename(&snapshot, &dir).unwrap();
+
+    // The other two go on for so long that their log no longer shows the conflict.
+    cluster.start(2).await;
+    cluster.start(3).await;
+    cluster.until(&[], |_| true).await;
+    for generation in 2..6 {
+        let device = cluster.attach(2 + generation % 2, generation).await;
+        cluster.write(&device, 90).await;
+        cluster.in_time(device.detach()).await.unwrap();
+    }
+
+    cluster.start(1).await;
+    let mut first = cluster.nodes.remove(&1).unwrap();
+    let desired = cluster.desired(1);
+    control::sync(&mut first.control, Some(&desired))
+        .await
+        .unwrap();
+    cluster.until(&[], |_| true).await;
+    assert!(cluster.in_time(first.ended).await.unwrap().is_err());
+
+    cluster.start(1).await;
+    cluster.place(&[1, 2, 3]).await;
+    let is_kept = |replica: &&ReplicaReport| replica.diverged_from == Some(GROUP);
+    cluster
+        .until(&[1], |report| report.replicas.iter().any(|it| is_kept(&it)))
+        .await;
+    let report = cluster.sync(1).await;
+    let kept = report.replicas.iter().find(is_kept).unwrap().group;
+    cluster
+        .check(&cluster.attach_group(kept, 1, 9).await, 50)
+        .await;
+    cluster.check(&cluster.attach(1, 9).await, 90).await;
 }
 
 #[tokio::test]
