@@ -396,6 +396,9 @@ impl LeaderState {
     fn on_report(&mut self, mut reports: WorkerReports, answer: Answer) {
         if self.context.status.borrow().feature_level < base::feature_level::V0_3 {
             reports.unsaved.clear(); // They come again when they are saved.
+            if let Some(storage) = &mut reports.storage {
+                storage.remove_additions();
+            }
         }
         let now = self.now();
         let known = self.cluster.fleet.view.workers.get(&reports.worker);

@@ -140,6 +140,9 @@ kinds! {
     /// The manager has lost the log of its partitions, and serves none of its replicas.
     PartitionsLost "partitions_lost": Failure Storage "Degraded", MANAGER,
         "check that its disks are mounted, and restart it; or start it with an empty data directory";
+    /// The manager has a former log with committed changes that the cluster lacks.
+    WritesLost "writes_lost": Failure Storage "Degraded", MANAGER,
+        "check keys and releases, then delete that directory; see \"Restore a disk\" in machines.md";
     /// An operator has made the cluster read-only.
     ReadOnly "read_only": Failure Storage "Degraded", MANAGER, "seaworthy cluster read-only off";
     /// This site is the primary, but has no lease; or it was fenced.
@@ -170,6 +173,14 @@ kinds! {
     VolumeOrphaned "volume_orphaned": Failure Workers "Degraded",
         ["volume has an orphaned copy", "volumes have orphaned copies"],
         "save its files with `seaworthy volume export NAME`, then: seaworthy volume rm NAME";
+    /// The volume lacks writes that one of its former replicas has. That is kept as a volume.
+    VolumeDiverged "volume_diverged": Failure Workers "Degraded",
+        ["volume has lost writes", "volumes have lost writes"],
+        "take what you need with `seaworthy volume export NAME`, then: seaworthy volume rm NAME";
+    /// The file system of the replicated volume is corrupt.
+    VolumeNeedsFsck "volume_needs_fsck": Failure Workers "Degraded",
+        ["volume has a corrupt file system", "volumes have corrupt file systems"],
+        "seaworthy volume fsck NAME";
     /// No machine holds the floating IP.
     FloatingIpDown "floating_ip_down": Failure Workers "Degraded",
         ["floating IP is down", "floating IPs are down"], "seaworthy floating-ip ls";
@@ -398,11 +409,11 @@ pub fn of_managers(managers: &[ManagerHealth]) -> Vec<HealthCondition> {
         };
         let own = health.conditions.iter();
         for condition in own.filter(|condition| condition.kind.info().subject.is_own()) {
-            found.push(
-                condition
-                    .kind
-                    .of(name, format!("manager {name}: {}", condition.message)),
-            );
+            let message = format!("manager {name}: {}", condition.message);
+            found.push(HealthCondition {
+                next: condition.next.clone(),
+                ..condition.kind.of(name, message)
+            });
         }
         let behind = newest.unwrap_or(0) - health.applied_index.0;
         if behind > BEHIND_ENTRIES {

@@ -57,6 +57,9 @@ pub struct VolumeInfo {
     /// Why the last move or import has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
+    /// The output of the last complete check of its file system, shortened to 4 KiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_check: Option<String>,
     /// The path of the node for which it stands. Its files are never copied or deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker_path: Option<String>,
@@ -82,6 +85,9 @@ pub struct VolumeReplication {
     /// Why its file system has not grown to its size. The node retries every minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub growth_error: Option<String>,
+    /// Whether its file system has errors that only a check can repair.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub file_system_errors: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -94,6 +100,8 @@ pub enum ReplicationStatus {
     Creating,
     /// Three replicas are current.
     Healthy,
+    /// Three replicas are current, but the file system on them has errors.
+    Corrupt,
     /// It works, but might not survive another failure.
     Degraded,
     /// I/O waits until replicas return.
@@ -208,7 +216,7 @@ pub struct VolumesAnswer {
     pub fresh: ReadHeader,
 }
 
-/// A move, a conversion or an import.
+/// A move, a conversion, an import or a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeTransfer {
     /// The `copy` of the volume after a success.
@@ -219,6 +227,9 @@ pub struct VolumeTransfer {
     /// Whether it changes the volume from local to replicated, or back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub conversion: bool,
+    /// Whether it only checks and repairs the file system.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub check: bool,
 }
 
 /// Moves a volume, or changes its size limit.

@@ -21,6 +21,8 @@ pub const IMAGE_BLOCK_BYTES: usize = 4 << 10;
 pub const IMAGE_RECORD_BYTES_MAX: usize = 2 << 20;
 /// The record without data, which ends an image.
 pub const IMAGE_END: &[u8] = &[0; 12];
+/// The longest output of an [`Action::Check`].
+pub const CHECK_OUTPUT_BYTES_MAX: usize = 4 << 10;
 /// The bit in the length of a [`zeros_record`].
 pub const ZEROS_FLAG: u32 = 1 << 31;
 
@@ -56,6 +58,9 @@ pub enum Action {
     /// Reads the fingerprints of that copy, with all records so far. The parts are the messages of
     /// [`crate::segments`].
     ComparePatch,
+    /// Checks and repairs the file system of a replicated copy, once for each attachment. When
+    /// that is complete, the part of the response is the output, as text.
+    Check,
     /// Deletes the copy for good, when no task has it.
     Delete,
     Snapshot(Snapshot),

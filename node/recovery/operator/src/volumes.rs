@@ -15,7 +15,9 @@ use client::remote::{Error, Remote};
 use prost::Message;
 use repository::{ComparedImage, Source};
 use std::time::Duration;
-use worker_protocol::segments::{Action, Contents, Listing, Pass, Read, Request};
+use worker_protocol::segments::{
+    Action, Contents, IMAGE_CHUNK_BYTES, Listing, Pass, Read, Request, SEGMENT_BYTES_MAX, Wanted,
+};
 
 /// Timeout of a request, at least: long enough for an election, and for the sync of a copy.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -116,6 +118,42 @@ impl Export {
             self.pause_ms = part.pause_ms.ok_or_else(|| local(why))?;
         }
         Ok(Some(bytes))
+    }
+
+    /// Passes the blocks of a replicated volume that are not zero to `write`, with their offsets in
+    /// bytes. Returns the size of the volume.
+    pub async fn read_image(
+        self,
+        mut write: impl FnMut(u64, &[u8]) -> Result<(), String>,
+    ) -> Result<u64, String> {
+        let mut position = 0;
+        loop {
+            let listing = Source::list(&self, Pass::Final, position).await?;
+            let size_bytes = listing.image_bytes.ok_or("the volume is not replicated")?;
+            for segment in &listing.segments {
+                let wanted = vec![Wanted {
+                    position,
+                    known: Vec::new(),
+                }];
+                let mut contents = self.read(Pass::Final, Read { wanted }).await?;
+                let chunks = contents
+                    .segments
+                    .pop()
+                    .ok_or("the response is empty")?
+                    .chunks;
+
+                let start = segment.key.number * SEGMENT_BYTES_MAX as u64;
+                for (chunk, offset) in chunks.iter().zip((start..).step_by(IMAGE_CHUNK_BYTES)) {
+                    write(offset, &chunk.data)?;
+                }
+                position += 1;
+            }
+
+            if listing.is_last {
+                self.release().await;
+                return Ok(size_bytes);
+            }
+        }
     }
 
     /// Lets the worker free what it keeps for a backup. Otherwise it does so after ten minutes.

@@ -12,6 +12,7 @@ mod breakers;
 mod calendar;
 mod copies;
 mod events;
+mod file_system_checks;
 mod fitness;
 mod floating_ips;
 mod history;
@@ -177,6 +178,8 @@ impl Fleet {
                 image_bytes,
             } => self.import_volume(name, worker.as_deref(), *replace, *image_bytes, at),
             Command::VolumePatch { name, image_bytes } => self.patch_volume(name, *image_bytes, at),
+            Command::VolumeCheck { name } => self.check_volume(name, at),
+            Command::VolumeChecked { copy, output } => Ok(self.finish_check(*copy, output, at)),
             Command::QuotaSet { stack, quotas } => self.set_quotas(stack, quotas, at),
             Command::VolumeSeed { seed } => self.seed_volume(seed, at),
             Command::VolumeConvert {

@@ -263,6 +263,10 @@ pub enum Command {
         /// See [`scheduler::model::Transfer::image_bytes`].
         image_bytes: Option<u64>,
     },
+    /// Stops the tasks of a replicated volume, and begins to check and repair its file system.
+    VolumeCheck { name: String },
+    /// That check has left a consistent file system. Ignored if it has ended.
+    VolumeChecked { copy: TaskId, output: String },
     /// Begins an import into a volume that has never had files.
     VolumeSeed { seed: Box<VolumeSeed> },
     /// The new copies of a transfer are durable. They replace the old ones if no task has those;
@@ -411,6 +415,7 @@ impl Command {
                 | Command::ServiceScale { replicas: 0, .. }
                 | Command::ServiceRemove { .. }
                 | Command::VolumeCopied { .. }
+                | Command::VolumeChecked { .. }
                 | Command::VolumeCancel { .. }
                 | Command::VolumePromote { .. }
                 | Command::VolumeRemove { .. }
@@ -442,6 +447,7 @@ impl Command {
                 | Command::VolumeConvert { .. }
                 | Command::VolumeImport { .. }
                 | Command::VolumePatch { .. }
+                | Command::VolumeCheck { .. }
                 | Command::VolumeSeed { .. }
                 | Command::SecretPut { .. }
                 | Command::SecretRemove { .. }
@@ -458,6 +464,7 @@ impl Command {
                 | Command::VolumeConvert { .. }
                 | Command::VolumeImport { .. }
                 | Command::VolumePatch { .. }
+                | Command::VolumeCheck { .. }
                 | Command::VolumeSeed { .. }
         );
         self.changes_data() && !is_local

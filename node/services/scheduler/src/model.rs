@@ -315,6 +315,9 @@ pub struct Volume {
     /// Why the last transfer was given up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
+    /// The output of the last check of its file system.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_check: Option<String>,
     /// The path of its worker for which it stands. It has no files of its own then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker_path: Option<String>,
@@ -343,6 +346,9 @@ pub struct Transfer {
     /// Whether the client sends only what differs from the old copy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_patch: bool,
+    /// Whether it makes no copy, and only checks and repairs the file system of a replicated one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_check: bool,
     /// Whether the volume is replicated afterwards.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_replicated: bool,

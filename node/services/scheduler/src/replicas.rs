@@ -72,6 +72,10 @@ pub struct ReplicaSet {
     /// If this record was made from the report of a worker: the volume that it named.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovered_from: Option<String>,
+    /// Whether it has writes which that volume has lost. It keeps its only replica, because more
+    /// would take space that nobody has agreed to.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_diverged: bool,
 }
 
 /// A present or future replica.

@@ -5,7 +5,7 @@
 
 use crate::filesystem;
 use crate::fuse::{self, Disk};
-use crate::handle::clean_up;
+use crate::handle::{clean_up, start_and_connect};
 use crate::process::pin_mount;
 use crate::protocol::{Paths, Response, receive, send};
 use base::sync::lock;
@@ -22,8 +22,8 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use storage::control::{SnapshotInfo, read_blocks};
-use tokio::io::{AsyncReadExt, BufReader};
-use tokio::time::{sleep, timeout};
+use tokio::io::AsyncReadExt;
+use tokio::time::timeout;
 
 /// The first argument of an export process. Its [`ExportOptions`] follow as JSON.
 pub const RUN_EXPORT: &str = "run-export";
@@ -32,7 +32,6 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 const OVERLAY_BLOCKS_MAX: usize = 64 << 10;
 /// For the worker's connection, and for each read, which may include a repair.
 const TIMEOUT: Duration = Duration::from_secs(30);
-const CONNECT_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ExportOptions {
@@ -46,19 +45,7 @@ pub struct ExportOptions {
 
 /// Starts an export process, and waits for its mount. Call [`unmount_export`] also after an error.
 pub async fn mount_export(options: &ExportOptions) -> io::Result<()> {
-    let daemon = options.paths.device();
-    daemon.start(RUN_EXPORT, options, &[]).await?;
-
-    // It listens a moment after it has taken its lock.
-    let mut stream = loop {
-        if let Ok(stream) = unix_net().connect(&options.paths.socket()).await {
-            break BufReader::new(stream);
-        }
-        if daemon.pid()?.is_none() {
-            return Err(io::Error::other("the export process has exited"));
-        }
-        sleep(CONNECT_INTERVAL).await;
-    };
+    let mut stream = start_and_connect(RUN_EXPORT, options, &options.paths).await?;
     let response: Response = receive(&mut stream).await?;
     response.map_err(io::Error::other)?;
 

@@ -45,9 +45,27 @@ if [ $((blocks * 4096)) -ne "$(stat -c %s "$2")" ]; then
     e2fsck -p -E journal_only "$loop" >&2 || [ $? -eq 1 ]
 fi"#;
 /// As at a boot, makes the safe repairs if the kernel has recorded an error in the superblock. If
-/// others remain, the intact files must still be readable.
+/// others remain, the intact files must still be readable, and the replicas report the error.
 const REPAIR: &str = r#"state=$(od -An -tu2 -j1082 -N2 "$loop")
 [ $((state & 2)) -eq 0 ] || e2fsck -p "$loop" >&2 || true"#;
+/// Makes all repairs. One can uncover further errors, so it ends only with a run that finds none.
+const CHECK: &str = r#"for run in 1 2 3; do
+    status=0; e2fsck -f -y "$loop" 2>&1 || status=$?
+    [ $status -eq 1 ] || break
+done
+if [ $status -ne 0 ]; then
+    echo "e2fsck cannot repair the file system (exit code $status)" >&2; exit 1
+fi"#;
+/// Tasks and exports see only the directory `_data`, so files without a name go there.
+const SHOW_LOST_FILES: &str = r#"if [ -n "$(ls -A "$1/lost+found")" ]; then
+    mkdir -p "$1/_data"
+    target=$(mktemp -d "$1/_data/lost+found.XXXX")
+    chown --reference="$1/_data" "$target"
+    find "$1/lost+found" -mindepth 1 -maxdepth 1 -exec mv -t "$target" {} +
+    echo "Files that have lost their names are in ${target##*/}."
+fi
+umount -n "$1"
+sync "$loop""#;
 const MOUNT: &str = r#"mkdir -p "$1"
 mount -n -w -t ext4 -o nodev,discard,noinit_itable,errors=remount-ro "$loop" "$1"
 sync "$loop""#;
@@ -125,6 +143,15 @@ pub(crate) async fn mount(image: &Path, dir: &Path) -> io::Result<()> {
     run(&[ATTACH, REPAIR, RECOVER, MOUNT].join("\n"), &[dir, image]).await
 }
 
+/// Repairs the file system in `image`, and mounts it at `dir` for a moment. Returns the output.
+pub(crate) async fn check(image: &Path, dir: &Path) -> io::Result<String> {
+    let script = [ATTACH, CHECK, MOUNT, SHOW_LOST_FILES].join("\n");
+    let output = output_of(&script, &[dir, image]).await?;
+    // The first line is the size of the image.
+    let (_, output) = output.split_once('\n').unwrap_or_default();
+    Ok(output.to_owned())
+}
+
 /// Makes the mounted file system as large as its image, if it is not.
 pub(crate) async fn grow(image: &Path, dir: &Path) -> io::Result<()> {
     run(GROW, &[dir, image]).await
@@ -140,6 +167,10 @@ pub(crate) async fn is_shutting_down() -> bool {
 }
 
 async fn run(script: &str, arguments: &[&Path]) -> io::Result<()> {
+    output_of(script, arguments).await.map(drop)
+}
+
+async fn output_of(script: &str, arguments: &[&Path]) -> io::Result<String> {
     let output = Command::new("/bin/sh")
         .args(["-ec", script, "sh"])
         .args(arguments)
@@ -150,7 +181,7 @@ async fn run(script: &str, arguments: &[&Path]) -> io::Result<()> {
         .output()
         .await?;
     if output.status.success() {
-        return Ok(());
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let message = String::from_utf8_lossy(&output.stderr);
     let message = Vec::from_iter(message.split_whitespace()).join(" ");

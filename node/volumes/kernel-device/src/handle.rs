@@ -118,6 +118,27 @@ impl DeviceHandle {
     }
 }
 
+/// Starts a process that serves only this connection, and ends with it.
+pub(crate) async fn start_and_connect(
+    subcommand: &str,
+    options: &impl serde::Serialize,
+    paths: &Paths,
+) -> io::Result<BufReader<Stream>> {
+    let daemon = paths.device();
+    daemon.start(subcommand, options, &[]).await?;
+
+    // It listens a moment after it has taken its lock.
+    loop {
+        if let Ok(stream) = unix_net().connect(&paths.socket()).await {
+            return Ok(BufReader::new(stream));
+        }
+        if daemon.pid()?.is_none() {
+            return Err(io::Error::other(format!("`{subcommand}` has exited")));
+        }
+        sleep(CONNECT_INTERVAL).await;
+    }
+}
+
 pub(crate) async fn clean_up(paths: &Paths) -> io::Result<()> {
     if !paths.runtime.try_exists()? {
         return Ok(());

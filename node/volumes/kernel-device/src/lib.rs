@@ -11,7 +11,7 @@
 //!
 //! Reading order: `process`, the device process; `fuse`; `filesystem`; `guard`, its companion;
 //! `protocol`, `handle` and `space`, the worker's side; `daemon`, how processes are found again;
-//! `export`, the process that mounts a snapshot.
+//! `export`, the process that mounts a snapshot; `check`, the one that repairs a file system.
 //!
 //! The simulator does not link this crate. `ci/real/power-cuts` tests it.
 #![expect(
@@ -20,6 +20,7 @@
     reason = "an adapter to the kernel, which the simulator replaces"
 )]
 
+mod check;
 mod daemon;
 mod export;
 mod filesystem;
@@ -30,6 +31,7 @@ mod process;
 mod protocol;
 mod space;
 
+pub use check::{CheckOptions, RUN_CHECK, check_file_system, run_check};
 pub use daemon::{Daemon, DaemonLock, prepare_process};
 pub use export::{ExportOptions, RUN_EXPORT, mount_export, run_export, unmount_export};
 pub use filesystem::{missing_prerequisite, mount_image};

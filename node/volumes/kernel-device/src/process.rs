@@ -83,14 +83,7 @@ pub async fn run_device(env: &Env, options: DeviceOptions) -> io::Result<()> {
 impl Shared {
     async fn run(&self, env: &Env, fence: &mut TaskFence, guard: &mut Child) -> io::Result<()> {
         let paths = &self.options.paths;
-        let config = device::Config {
-            net: unix_net(),
-            address: self.options.storage.clone(),
-            group: self.options.group,
-            generation: self.options.generation,
-            size_bytes: self.options.size_bytes,
-            limits: device::Limits::default(),
-        };
+        let config = self.options.device_config();
         let device = tokio::select! {
             biased; // A device that is attached must be detached.
             attached = Device::attach(env, config) => attached.map_err(io::Error::other)?,
@@ -247,7 +240,7 @@ async fn accept(mut listener: Box<dyn Listener>, shared: Arc<Shared>) {
     }
 }
 
-async fn ended(device: &Device) -> io::Error {
+pub(crate) async fn ended(device: &Device) -> io::Error {
     let mut leases = device.lease();
     loop {
         if let Lease::Ended(error) = *leases.borrow_and_update() {

@@ -29,6 +29,19 @@ pub struct DeviceOptions {
     pub ends_with_worker: bool,
 }
 
+impl DeviceOptions {
+    pub(crate) fn device_config(&self) -> device::Config {
+        device::Config {
+            net: rt::real::unix_net(),
+            address: self.storage.clone(),
+            group: self.group,
+            generation: self.generation,
+            size_bytes: self.size_bytes,
+            limits: device::Limits::default(),
+        }
+    }
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Paths {
     /// Where the file system is mounted.

@@ -6,6 +6,7 @@ use crate::cluster::{BackupChange, SiteChange};
 use crate::command::{Command, Op};
 use crate::site::{SiteCommand, SiteStep};
 use base::feature_level::V0_3;
+use cluster_types::storage::ReplicaReport;
 use fleet::Command as FleetCommand;
 use service::Spec;
 use topics::Command::BrokerUpdate;
@@ -88,6 +89,32 @@ pub const ADDITIONS: &[Addition] = &[
         name: "fleet Command::VolumePatch",
         level: V0_3,
         usage: Usage::Cluster(|command| matches!(command, Fleet(FleetCommand::VolumePatch { .. }))),
+    },
+    Addition {
+        name: "fleet Command::VolumeCheck",
+        level: V0_3,
+        usage: Usage::Cluster(|command| matches!(command, Fleet(FleetCommand::VolumeCheck { .. }))),
+    },
+    Addition {
+        name: "fleet Command::VolumeChecked",
+        level: V0_3,
+        usage: Usage::Cluster(|command| {
+            matches!(command, Fleet(FleetCommand::VolumeChecked { .. }))
+        }),
+    },
+    Addition {
+        name: "cluster-types ReplicaReport::diverged_from",
+        level: V0_3,
+        usage: Usage::Cluster(|command| {
+            replica_reports(command).any(|replica| replica.diverged_from.is_some())
+        }),
+    },
+    Addition {
+        name: "cluster-types ReplicaReport::has_file_system_errors",
+        level: V0_3,
+        usage: Usage::Cluster(|command| {
+            replica_reports(command).any(|replica| replica.has_file_system_errors)
+        }),
     },
     Addition {
         name: "fleet Command::VolumeImport::image_bytes",
@@ -244,6 +271,15 @@ fn backup_change(command: &ClusterCommand) -> Option<&BackupChange> {
         ClusterCommand::Control(ControlCommand::Backup { change }) => Some(change),
         _ => None,
     }
+}
+
+fn replica_reports(command: &ClusterCommand) -> impl Iterator<Item = &ReplicaReport> {
+    let batch = match command {
+        Fleet(FleetCommand::WorkerReports { batch }) => &batch[..],
+        _ => &[],
+    };
+    let storage = batch.iter().filter_map(|reports| reports.storage.as_ref());
+    storage.flat_map(|report| &report.replicas)
 }
 
 /// A command, field or enum variant that an older version cannot apply.

@@ -51,6 +51,9 @@ const CORRUPTION_SHOWN: Duration = Duration::from_secs(3_600);
 /// Longer than the leader waits before it tries another candidate for a promotion.
 const ROLE_CHANGE_MS_MAX: u64 = 600_000;
 
+const REJOIN: &str = "if it waits for a token, run `seaworthy cluster invite` on another manager, \
+                      and the command that this prints on its machine";
+
 /// What the task has seen.
 #[derive(Default)]
 pub(crate) struct Observed {
@@ -312,8 +315,21 @@ pub(crate) fn of_status(status: &Status) -> Vec<HealthCondition> {
             format!("its replicas are offline: the log of its partitions is lost ({reason})");
         add(Kind::PartitionsLost, message);
     }
+    if let Some(dir) = status.conflicting_log.as_ref()
+        && status.feature_level >= base::feature_level::V0_3
+    {
+        let message = format!(
+            "the cluster has lost changes that are only in {dir}: another manager's disk was \
+             restored from a snapshot, or has lost writes"
+        );
+        add(Kind::WritesLost, message);
+    }
     if let Some(reason) = &status.no_snapshot {
         add(Kind::NoSnapshot, reason.clone());
+    }
+
+    if matches!(status.condition, Condition::Rejoining { .. }) {
+        REJOIN.clone_into(&mut found[0].next);
     }
     found
 }

@@ -129,7 +129,7 @@ pub(crate) fn sample(id: Id) -> (String, String) {
             // A worker that is down.
             ("name", Id::RemoveNode) => "w2",
             ("name", Id::RemoveMachine) => "n2",
-            ("name", Id::ConvertVolume | Id::PromoteVolume) => "blocks",
+            ("name", Id::ConvertVolume | Id::PromoteVolume | Id::CheckVolume) => "blocks",
             // What the operations that create something have created.
             ("name", _) if removes => "new",
             _ => param.example,
@@ -212,6 +212,15 @@ pub(crate) fn prepare_sample(world: &TestServer, id: Id) {
         world.cluster(|cluster| {
             let left = [cluster_types::storage::ReplicaState::Current];
             crate::volumes::replicas::tests::add_volume(&mut cluster.fleet.view, &left);
+        });
+    }
+    if id == Id::CheckVolume {
+        world.cluster(|cluster| {
+            let view = &mut cluster.fleet.view;
+            let only = [cluster_types::storage::ReplicaState::Current];
+            crate::volumes::replicas::tests::add_volume(view, &only);
+            let key = ("blocks".to_owned(), base::types::TaskId(1));
+            view.replica_sets.get_mut(&key).unwrap().voters = [base::types::NodeId(1)].into();
         });
     }
     let is_importing = matches!(id, Id::WriteImport | Id::CancelTransfer);

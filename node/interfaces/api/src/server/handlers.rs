@@ -194,6 +194,7 @@ handlers! {
     MoveVolume => volumes::start_move,
     ConvertVolume => volumes::convert,
     PromoteVolume => volumes::promote,
+    CheckVolume => volumes::check,
     StartExport => volumes::start_export,
     ReadExport => volumes::read_export,
     ReadSegments => volumes::read_segments,

@@ -128,6 +128,11 @@ pub(crate) async fn promote(
     call.commit(Command::VolumePromote { name, worker }).await
 }
 
+pub(crate) async fn check(call: ApiRequest) -> Result<WriteHeader, Error> {
+    let name = call.required(&VOLUME);
+    call.commit(Command::VolumeCheck { name }).await
+}
+
 pub(crate) async fn start_export(call: ApiRequest) -> Result<ArchiveStarted, Error> {
     let (cluster, _) = call.cluster().await?;
     let volume = find(&call, &cluster.fleet)?;

@@ -17,8 +17,12 @@ pub(crate) fn replication(view: &ClusterView, volume: &Volume) -> Option<VolumeR
     let known = view.replicas(set);
     let mut replicas = Vec::from_iter(known.iter().map(|replica| replica_info(view, replica)));
     replicas.sort_by(|a, b| a.node.cmp(&b.node));
+    let file_system_errors = !set.is_partial
+        && (known.iter().filter(|replica| replica.is_current()))
+            .any(|replica| replica.report.is_some_and(|it| it.has_file_system_errors));
     let status = match view.redundancy(set) {
         Redundancy::Creating => ReplicationStatus::Creating,
+        Redundancy::Healthy if file_system_errors => ReplicationStatus::Corrupt,
         Redundancy::Healthy => ReplicationStatus::Healthy,
         Redundancy::Degraded if can_commit(&replicas, set.voters.len()) => {
             ReplicationStatus::Degraded
@@ -32,17 +36,27 @@ pub(crate) fn replication(view: &ClusterView, volume: &Volume) -> Option<VolumeR
         replicas,
         used_bytes: writer.and_then(|replica| replica.report?.used_bytes),
         growth_error: writer.and_then(|replica| replica.report?.growth_error.clone()),
+        file_system_errors,
     })
 }
 
 pub(crate) fn conditions(view: &ClusterView) -> Vec<HealthCondition> {
     let mut found = Vec::new();
     for (volume, replication) in in_use(view) {
-        found.extend(of_volume(volume, &replication));
         let (name, set) = (&volume.name, view.replica_set(volume));
-        if let Some(former) = set.and_then(|set| set.recovered_from.as_ref())
-            && former != name
-        {
+        let former = set.and_then(|set| set.recovered_from.as_ref());
+        if let Some((former, set)) = former.zip(set.filter(|set| set.is_diverged)) {
+            let place = view.worker_name(set.writer);
+            let message = format!(
+                "volume {former} has lost writes, because a disk was restored from a snapshot or \
+                 has lost them; volume {name} on {place} has them"
+            );
+            found.push(Kind::VolumeDiverged.of(name, message));
+            continue;
+        }
+
+        found.extend(of_volume(volume, &replication));
+        if let Some(former) = former.filter(|former| *former != name) {
             let message = format!("volume {name} is a copy of {former} that may have newer data");
             found.push(Kind::VolumeOrphaned.of(name, message));
         }
@@ -144,7 +158,7 @@ fn of_volume(volume: &Volume, replication: &VolumeReplication) -> Vec<HealthCond
         replication.describe_replicas()
     };
     match replication.status {
-        ReplicationStatus::Unused | ReplicationStatus::Healthy => {}
+        ReplicationStatus::Unused | ReplicationStatus::Healthy | ReplicationStatus::Corrupt => {}
         ReplicationStatus::Creating => add(
             Kind::VolumeDegraded,
             format!("is waiting for its first replicas to connect: {replicas}"),
@@ -174,6 +188,10 @@ fn of_volume(volume: &Volume, replication: &VolumeReplication) -> Vec<HealthCond
             Kind::VolumeCorrupt,
             format!("has corrupt blocks on {}", replica.node),
         );
+    }
+    if replication.file_system_errors {
+        let what = "has errors in its file system, so its tasks can crash or miss files";
+        add(Kind::VolumeNeedsFsck, what.to_owned());
     }
     if let Some(error) = &replication.growth_error {
         add(
@@ -285,6 +303,30 @@ pub(crate) mod tests {
             set.recovered_from = Some(former.to_owned());
             assert_eq!(kinds(&view), expected);
         }
+    }
+
+    #[test]
+    fn a_diverged_copy_fails_health_in_the_name_of_its_original() {
+        let mut view = view_with(&[ReplicaState::Current]);
+        let key = ("blocks".to_owned(), TaskId(1));
+        let set = view.replica_sets.get_mut(&key).unwrap();
+        set.recovered_from = Some("data".to_owned());
+        set.is_diverged = true;
+
+        assert_eq!(kinds(&view), [Kind::VolumeDiverged]);
+        let message = &conditions(&view)[0].message;
+        assert!(message.starts_with("volume data has lost writes"));
+    }
+
+    #[test]
+    fn errors_of_the_file_system_are_a_status_and_a_condition() {
+        let mut view = view_with(&[ReplicaState::Current; 3]);
+        let report = &mut view.storage.get_mut(&WorkerId(2)).unwrap().report;
+        report.replicas[0].has_file_system_errors = true;
+
+        assert_eq!(kinds(&view), [Kind::VolumeNeedsFsck]);
+        let status = replication(&view, &view.volumes["blocks"]).unwrap().status;
+        assert_eq!(status, ReplicationStatus::Corrupt);
     }
 
     #[test]

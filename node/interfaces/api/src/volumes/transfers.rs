@@ -1,5 +1,5 @@
-//! The leader's work on volumes: it copies those that move, ends imports, and has discarded copies
-//! deleted.
+//! The leader's work on volumes: it copies those that move, ends imports, has file systems checked,
+//! and has discarded copies deleted.
 //!
 //! Only the transfers are replicated, so a new leader begins an incomplete copy again. A deposed
 //! leader that goes on does no harm: see `fleet/src/apply/transfers.rs`.
@@ -89,7 +89,7 @@ async fn run_job(api: &Api, turns: &Semaphore, job: Job) -> Job {
     match job {
         Job::Delete(worker) => delete(api, worker).await,
         Job::Transfer(copy) => match transfer(api, turns, copy).await {
-            Ok(()) => propose(api, Command::VolumeCopied { copy }).await,
+            Ok(ended) => propose(api, ended).await,
             Err(error) if error.code == Code::NotLeader => {}
             Err(error) => {
                 propose(
@@ -137,8 +137,8 @@ async fn delete(api: &Api, worker: WorkerId) {
     }
 }
 
-/// Returns when the new copies are durable.
-async fn transfer(api: &Api, turns: &Semaphore, copy: TaskId) -> Result<(), Error> {
+/// Returns the command that ends the transfer, when its result is durable.
+async fn transfer(api: &Api, turns: &Semaphore, copy: TaskId) -> Result<Command, Error> {
     let volumes = api.handle.cluster().fleet.transferred(copy);
     if volumes.is_empty() {
         return Err(superseded());
@@ -158,14 +158,17 @@ async fn transfer(api: &Api, turns: &Semaphore, copy: TaskId) -> Result<(), Erro
         {
             api.clock.sleep(PAUSE).await;
         }
-        if transfer.is_import {
+        if transfer.is_check {
+            let output = work.check().await?;
+            return Ok(Command::VolumeChecked { copy, output });
+        } else if transfer.is_import {
             work.await_import().await?;
         } else if work.volume.is_being_copied() {
             let _turn = turns.acquire().await;
             work.copy().await?;
         }
     }
-    Ok(())
+    Ok(Command::VolumeCopied { copy })
 }
 
 fn superseded() -> Error {
@@ -247,8 +250,10 @@ impl Work<'_> {
         let action = Action::Checksum { session };
         let old = files::for_volume(&self.fleet()?, volume, action)?;
         let new = files::for_transfer(&self.fleet()?, &volume.name, transfer, action)?;
-        let both =
-            futures::future::try_join(self.checksum(from, &old), self.checksum(transfer.to, &new));
+        let both = futures::future::try_join(
+            self.ask_until_done(from, &old),
+            self.ask_until_done(transfer.to, &new),
+        );
         let (expected, found) = both.await?;
         if expected != found {
             let message = "the new copy differs from the original: check the worker's disk, and that only tasks write to the volume";
@@ -257,8 +262,14 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// The worker is busy until it has read all files, however long that takes.
-    async fn checksum(&self, worker: WorkerId, request: &Request) -> Result<Bytes, Error> {
+    async fn check(&self) -> Result<String, Error> {
+        let request = files::for_volume(&self.fleet()?, &self.volume, Action::Check)?;
+        let output = self.ask_until_done(self.transfer.to, &request).await?;
+        Ok(String::from_utf8_lossy(&output).into_owned())
+    }
+
+    /// The worker is busy until it has read the whole volume, however long that takes.
+    async fn ask_until_done(&self, worker: WorkerId, request: &Request) -> Result<Bytes, Error> {
         let api = self.api;
         loop {
             let asking = self.repeat(move |fleet| async move {
@@ -266,7 +277,7 @@ impl Work<'_> {
             });
             match asking.await {
                 Err(error) if error.code == Code::Overloaded => {}
-                ended => return ended.map(|(_, checksum)| checksum),
+                ended => return ended.map(|(_, part)| part),
             }
         }
     }

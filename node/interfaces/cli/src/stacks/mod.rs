@@ -8,7 +8,7 @@ mod git;
 mod missing_dirs;
 mod releases;
 mod replication;
-mod restore;
+pub(crate) mod restore;
 mod secrets;
 mod seeds;
 mod time;

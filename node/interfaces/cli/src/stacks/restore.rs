@@ -70,7 +70,7 @@ pub(super) async fn back_up(
     Ok(CommandOutput::new(json!(point), text))
 }
 
-pub(super) async fn take_point(
+pub(crate) async fn take_point(
     stack: &str,
     is_full: bool,
     timeout: Duration,

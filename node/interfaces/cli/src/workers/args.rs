@@ -3,6 +3,7 @@
 use crate::args::nonzero_duration;
 use crate::services::args::Wait;
 use clap::{Args, Subcommand};
+use std::path::PathBuf;
 use std::time::Duration;
 
 #[derive(Clone, Debug, Subcommand)]
@@ -198,7 +199,21 @@ off, and remove them with `node rm --force`.")]
         #[arg(long, required = true)]
         lose_writes: bool,
     },
-    /// Cancel a move, conversion or import; the volume is left unchanged
+    /// Check and repair the file system of a replicated volume; its tasks stop meanwhile
+    #[command(after_help = "\
+A repair can delete corrupt files, so a restore point of the volume's stack is taken first. Without
+a backup schedule, use --copy. Files that have lost their names end up in `lost+found`.")]
+    Fsck {
+        /// Name of the volume
+        name: String,
+        /// Save the volume's ext4 image to this new file, instead of taking a restore point
+        #[arg(long, value_name = "FILE")]
+        copy: Option<PathBuf>,
+        /// Take neither a restore point nor a copy; the repair cannot be undone then
+        #[arg(long, conflicts_with = "copy")]
+        no_restore_point: bool,
+    },
+    /// Cancel a move, conversion, import or check; only a check may have changed the volume
     Cancel {
         /// Name of the volume
         name: String,

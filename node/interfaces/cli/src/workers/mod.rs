@@ -1,6 +1,7 @@
 //! `node`: lists, drains and labels machines. `machines` changes their roles.
 
 pub mod args;
+mod fsck;
 pub mod image;
 mod machines;
 

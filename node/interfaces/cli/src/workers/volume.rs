@@ -1,6 +1,7 @@
 //! `volume`: volumes and their files.
 
 use crate::workers::args::Volume;
+use crate::workers::fsck;
 use crate::{CommandOutput, Context, Error, Exit, Output, table};
 use api_types::Call;
 use api_types::operations::{
@@ -42,9 +43,12 @@ pub async fn run(
             }
             if let Some(why) = answer.volume.failure {
                 text += &format!(
-                    "the last move, conversion or import has failed: {}\n",
+                    "the last move, conversion, import or check has failed: {}\n",
                     crate::printable(&why)
                 );
+            }
+            if let Some(output) = &answer.volume.last_check {
+                text += &format!("\nthe last check:\n{}", fsck::printable_lines(output));
             }
             CommandOutput::new(json, text)
         }
@@ -92,6 +96,11 @@ pub async fn run(
                 ),
             )
         }
+        Volume::Fsck {
+            name,
+            copy,
+            no_restore_point,
+        } => fsck::run(&name, copy.as_deref(), no_restore_point, remote, context).await?,
         Volume::Export { name, max_pause } => {
             return export(&name, max_pause, remote, context).await;
         }
@@ -136,11 +145,14 @@ pub async fn run(
                 .volume
                 .transfer;
             let idle = || Error::local(format!("volume {name} is not being moved or imported"), "");
-            let call = of::<CancelTransfer>(&name).with(&ARCHIVE, transfer.ok_or_else(idle)?.id.0);
-            CommandOutput::new(
-                remote.send(call).await?,
-                format!("volume {name} is unchanged\n"),
-            )
+            let transfer = transfer.ok_or_else(idle)?;
+            let state = if transfer.check {
+                "may be partly repaired"
+            } else {
+                "is unchanged"
+            };
+            let call = of::<CancelTransfer>(&name).with(&ARCHIVE, transfer.id.0);
+            CommandOutput::new(remote.send(call).await?, format!("volume {name} {state}\n"))
         }
         Volume::Rm { name } => {
             let text = format!(
@@ -279,6 +291,7 @@ fn listing(volumes: &[VolumeInfo]) -> String {
         let mut node = volume.node.clone();
         let state = match &volume.transfer {
             Some(transfer) if transfer.import => Some(format!("importing on {}", transfer.node)),
+            Some(transfer) if transfer.check => Some("checking".to_owned()),
             Some(transfer) if transfer.conversion => Some("converting".to_owned()),
             Some(transfer) => Some(format!("moving to {}", transfer.node)),
             None if volume.incomplete => Some("partly restored".to_owned()),

@@ -274,6 +274,10 @@ macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
     /// Recovers a volume from its last replica, after the others were removed or wiped.
     PromoteVolume: POST "/v1/volumes/{name}/promote" (Json<PromoteVolumeRequest>)
         -> Json<WriteHeader>, Write, Operate(Volume) + Consumers, [VOLUME], [NotFound, Conflict];
+    /// Stops the tasks of a replicated volume, and starts to repair its file system in place. A
+    /// repair can delete corrupt files, so take a restore point or an export first.
+    CheckVolume: POST "/v1/volumes/{name}/check" -> Json<WriteHeader>,
+        Write, Operate(Volume) + Consumers, [VOLUME], [NotFound, Conflict];
     /// Starts a crash-consistent export of a volume as a tar archive.
     StartExport: POST "/v1/volumes/{name}/exports" -> Json<ArchiveStarted>,
         Read, Operate(Volume), [VOLUME, WITH_EXPORT, MAX_PAUSE_MS, DUMP],

@@ -35,6 +35,17 @@ impl Error {
         }
     }
 
+    /// What has failed, without the hint.
+    pub fn message(&self) -> &str {
+        match self {
+            Error::Remote(error) => &error.message,
+            Error::Usage { message, .. }
+            | Error::Local { message, .. }
+            | Error::Partition { message, .. } => message,
+            Error::OutputClosed => "the output was closed",
+        }
+    }
+
     pub fn json(&self) -> serde_json::Value {
         match self {
             Error::Remote(error) => serde_json::json!({ "error": error }),

@@ -2,6 +2,8 @@
 //!
 //! Otherwise the next `apply` would start with an empty volume, and the data would stay hidden on
 //! the disks. A recovered volume is an ordinary one: it can be mounted, exported and removed.
+//!
+//! A replica with writes that its volume has lost becomes such a volume, too.
 
 use crate::records::Key;
 use crate::{Fleet, NAMES_MAX};
@@ -37,7 +39,8 @@ impl Fleet {
         at: EntryContext,
     ) -> bool {
         let details = self.worker_details.get(&worker);
-        let is_trusted = details.is_some_and(|details| details.has_adopted_disk);
+        let is_diverged = self.may_have_diverged(worker, replica);
+        let is_trusted = is_diverged || details.is_some_and(|details| details.has_adopted_disk);
         if !is_trusted && at.feature_level >= feature_level::V0_3 {
             return false;
         }
@@ -62,7 +65,7 @@ impl Fleet {
                 .is_none_or(|volume| volume.copy.is_none() && volume.transfer.is_none())
         };
         // Only an operator can choose between two copies, or accept an incomplete one.
-        let name = if is_free(former) && !replica.is_partial {
+        let name = if is_free(former) && !replica.is_partial && !is_diverged {
             former.clone()
         } else {
             format!("recovered-{}", replica.group.0)
@@ -93,9 +96,28 @@ impl Fleet {
             reported_at: Some((Term(0), Index(0))),
             is_restored: true,
             recovered_from: Some(former.clone()),
+            is_diverged,
             ..ReplicaSet::default()
         };
         self.store_replica_set(set, at);
         true
+    }
+
+    /// Whether `replica` claims to come from a volume that `worker` stores. A worker can add only
+    /// one such copy of each, and can take over no name.
+    fn may_have_diverged(&self, worker: WorkerId, replica: &ReplicaReport) -> bool {
+        let mut sets = self.view.replica_sets.values();
+        let has_copy = |set: &ReplicaSet| {
+            set.is_diverged
+                && set.writer == worker
+                && set.recovered_from.as_ref() == Some(&replica.volume)
+        };
+        let is_original = |set: &ReplicaSet| {
+            Some(set.group) == replica.diverged_from
+                && set.volume == replica.volume
+                && set.wanted.contains(&worker)
+                && !set.is_diverged
+        };
+        self.view.replica_sets.values().any(is_original) && !sets.any(has_copy)
     }
 }

@@ -141,7 +141,7 @@ impl Fleet {
             } else {
                 self.follow_volume(&mut set, at);
                 self.follow_reports(&mut set, at);
-                if !set.is_restored && set.promotion.is_none() {
+                if !set.is_restored && !set.is_diverged && set.promotion.is_none() {
                     if at.feature_level >= feature_level::V0_3 {
                         self.follow_constraints(&mut set);
                     }

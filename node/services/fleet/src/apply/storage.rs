@@ -72,6 +72,7 @@ impl Fleet {
                         .node_of(set.writer)
                         .filter(|node| set.holders.contains(node)),
                     promotion: set.promotion,
+                    diverged_from: None,
                 });
             }
         }

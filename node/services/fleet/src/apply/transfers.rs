@@ -3,7 +3,8 @@
 //! A transfer never changes the files of a volume. It makes a new copy, in a directory with a new
 //! name. One entry then makes that copy the volume and discards the old one, or else discards the
 //! new one. So whatever crashes, the record of a volume names a complete copy, and a late request
-//! can reach only a copy that is complete or discarded. The one exception is in `patches`.
+//! can reach only a copy that is complete or discarded. `patches` and `file_system_checks` are the
+//! exceptions.
 
 use super::replication::size_or_default;
 use crate::command::VolumeSeed;
@@ -396,6 +397,9 @@ impl Fleet {
             let outcome = if transfer.is_in_place() {
                 self.fence_writers(&volume, at);
                 "is only partly restored"
+            } else if transfer.is_check {
+                self.fence_writers(&volume, at);
+                "was not checked completely"
             } else {
                 self.discard(transfer.to, &volume.name, copy);
                 "stays as it was"
@@ -572,14 +576,16 @@ impl Fleet {
 
     pub(super) fn begin_transfer(&mut self, volume: Volume, transfer: Transfer, at: EntryContext) {
         let (kind, verb) = if transfer.is_import {
-            ("volume.importing", "imported")
+            ("volume.importing", "imported to")
+        } else if transfer.is_check {
+            ("volume.checking", "checked on")
         } else if volume.is_replicated && transfer.is_replicated {
-            ("volume.moving", "handed over")
+            ("volume.moving", "handed over to")
         } else {
-            ("volume.moving", "copied")
+            ("volume.moving", "copied to")
         };
         let place = self.view.worker_name(transfer.to);
-        let message = format!("volume {} is being {verb} to {place}", volume.name);
+        let message = format!("volume {} is being {verb} {place}", volume.name);
         self.emit(kind, transfer.to, message, at);
         let is_new = transfer.is_import && !transfer.is_in_place() || !volume.is_replicated;
         if transfer.is_replicated && is_new {

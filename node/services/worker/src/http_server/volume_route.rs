@@ -67,7 +67,7 @@ pub(super) async fn serve(
             check_unused(server, &old).await?;
             false
         }
-        Action::Delete => true,
+        Action::Delete | Action::Check => true,
     };
     if is_exclusive {
         check_unused(server, &request).await?;

@@ -50,6 +50,7 @@ use std::time::Duration;
 use supervisor::{SHUTDOWN_TIMEOUT, Supervisor};
 use table::{Table, User, Volume, state_of};
 use tokio::sync::watch;
+use worker_protocol::assignment::Attachment;
 use worker_protocol::preparation::Preparations;
 
 /// The first pause after a failure.
@@ -59,6 +60,8 @@ const ADOPTION_RETRY: Duration = Duration::from_secs(1);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long it waits for a device to end.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a check waits for the end of a mount.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(90);
 const UNSUPPORTED: &str = "this worker was started without support for replicated volumes";
 
 /// Clones share the state.
@@ -209,6 +212,37 @@ impl Mounts {
             let detaching = join_all(names.iter().map(|name| self.until_released(name)));
             self.env.clock.timeout(END_TIMEOUT, detaching).await.ok();
         }
+    }
+
+    /// Repairs the file system of a volume that no task has, and returns the output.
+    pub(crate) async fn check_file_system(
+        &self,
+        name: &str,
+        attachment: Attachment,
+    ) -> std::io::Result<String> {
+        let mounter = self.mounter.as_ref();
+        let mounter = mounter.ok_or_else(|| std::io::Error::other(UNSUPPORTED))?;
+
+        // A mount that is still being detached may have unflushed writes.
+        let released = self.until(|table| table.is_adopted && !table.volumes.contains_key(name));
+        if self
+            .env
+            .clock
+            .timeout(RELEASE_TIMEOUT, released)
+            .await
+            .is_err()
+        {
+            let message = "it is still mounted: check that it has a quorum with `volume ls`";
+            return Err(std::io::Error::other(message));
+        }
+
+        let checking = mounter.host().check_file_system(DeviceConfig {
+            group: attachment.group,
+            generation: attachment.generation,
+            size_bytes: attachment.size_bytes,
+            dir: self.path(name),
+        });
+        checking.await.map_err(std::io::Error::other)
     }
 
     /// Unmounts everything, for a machine whose tasks have ended.

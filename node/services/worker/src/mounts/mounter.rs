@@ -104,6 +104,10 @@ pub trait Host: Send + Sync {
     /// Starts a device process, which attaches, formats and mounts the volume by itself.
     fn start_device(&self, config: DeviceConfig) -> Outcome<Arc<dyn Device>>;
 
+    /// Attaches the volume in a process that ends with the worker, and repairs its file system.
+    /// Returns what that has printed, if the file system is consistent afterwards.
+    fn check_file_system(&self, config: DeviceConfig) -> Outcome<String>;
+
     /// The device processes of earlier runs of the worker. Clears the mounts of dead ones.
     fn devices(&self) -> Outcome<Vec<Arc<dyn Device>>>;
 

@@ -1,5 +1,5 @@
 //! A loop with its own thread, for the requests about one copy that may take very long: those for
-//! a replicated volume, which blocks without a quorum, and checksums.
+//! a replicated volume, which blocks without a quorum, checksums and checks of a file system.
 
 use super::{Answer, Copies, Job, checksum};
 use crate::files::size_limit::SizeLimits;
@@ -55,6 +55,12 @@ impl Dedicated {
     /// An error of the mount drops the hold and the sessions, whose files were open on it.
     async fn run(&mut self, request: &Request, part: Bytes) -> io::Result<Answer> {
         let (name, action) = (request.dir.clone(), request.action);
+        if let (Action::Check, Some(attachment)) = (action, request.replicated) {
+            self.hold = None;
+            let output = self.mounts.check_file_system(&name, attachment).await?;
+            return Ok((Progress::COMPLETE, output.into()));
+        }
+
         let mut copies = std::mem::take(&mut self.copies);
         copies.dir.clone_from(&self.limits.dir);
         copies.low_bytes = self.limits.low_bytes;
@@ -118,6 +124,7 @@ fn carry_out(
             Ok((Progress::COMPLETE, checksum.to_le_bytes().to_vec().into()))
         }
         Action::Delete
+        | Action::Check
         | Action::WriteImage { .. }
         | Action::WriteDelta { .. }
         | Action::WritePatch(_)

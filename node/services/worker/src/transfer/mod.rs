@@ -247,6 +247,7 @@ async fn serve(mut queue: mpsc::Receiver<Job>, clock: Clock, limits: SizeLimits)
                 }
                 // See `snapshot`, `dedicated`, `image` and `patch`.
                 Action::Snapshot(_)
+                | Action::Check
                 | Action::WriteImage { .. }
                 | Action::WritePatch(_)
                 | Action::ComparePatch

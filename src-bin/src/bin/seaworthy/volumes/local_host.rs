@@ -51,6 +51,23 @@ impl LocalHost {
         }
     }
 
+    /// `suffix` is added to the names of the mount point and of the runtime directory.
+    fn device_options(&self, config: &DeviceConfig, suffix: &str) -> DeviceOptions {
+        let name = config.dir.file_name().expect("a mount point has a name");
+        let mut name = name.to_owned();
+        name.push(suffix);
+
+        DeviceOptions {
+            group: config.group,
+            generation: config.generation,
+            size_bytes: config.size_bytes,
+            paths: self.paths(&name),
+            storage: self.storage.devices_socket(),
+            log: self.storage.log.clone(),
+            ends_with_worker: self.storage.ends_with_worker,
+        }
+    }
+
     fn export_paths(&self, mount: PathBuf) -> Paths {
         let name = mount.file_name().expect("a mount point has a name");
         let runtime = self.paths(name).runtime;
@@ -119,21 +136,18 @@ impl Host for LocalHost {
     }
 
     fn start_device(&self, config: DeviceConfig) -> Outcome<Arc<dyn Device>> {
-        let name = config.dir.file_name().expect("a mount point has a name");
-        let options = DeviceOptions {
-            group: config.group,
-            generation: config.generation,
-            size_bytes: config.size_bytes,
-            paths: self.paths(name),
-            storage: self.storage.devices_socket(),
-            log: self.storage.log.clone(),
-            ends_with_worker: self.storage.ends_with_worker,
-        };
+        let options = self.device_options(&config, "");
         let this = self.clone();
         outcome(async move {
             let handle = DeviceHandle::start(options).await?;
             Ok(this.follow(handle).await)
         })
+    }
+
+    fn check_file_system(&self, config: DeviceConfig) -> Outcome<String> {
+        // After a cancellation, a device process starts while this one still runs.
+        let options = self.device_options(&config, ".check");
+        outcome(kernel_device::check_file_system(options))
     }
 
     fn devices(&self) -> Outcome<Vec<Arc<dyn Device>>> {

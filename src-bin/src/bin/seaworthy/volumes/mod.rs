@@ -6,7 +6,7 @@
 //! storage/              the replicas and their log
 //! daemons/storage/      the lock and the sockets of the storage process
 //! daemons/NAME.COPY/    the same for a device process, and its FUSE file
-//! daemons/NAME.COPY.N/  the same for an export process, which ends with the worker
+//! daemons/NAME.COPY.*/  the same for an export or a check process, which end with the worker
 //! ```
 
 mod local_host;
@@ -15,14 +15,17 @@ mod storage_process;
 pub(crate) use local_host::LocalHost;
 
 use base::config::LogFormat;
-use kernel_device::{DeviceOptions, ExportOptions, RUN_DEVICE, RUN_EXPORT, RUN_GUARD};
+use kernel_device::{
+    CheckOptions, DeviceOptions, ExportOptions, RUN_CHECK, RUN_DEVICE, RUN_EXPORT, RUN_GUARD,
+};
 use std::io;
 use std::mem::ManuallyDrop;
 use storage_process::{RUN_STORAGE, StorageOptions};
 use tokio::runtime::{Builder, Runtime};
 
 const DAEMONS: &str = "daemons";
-pub(crate) const SUBCOMMANDS: [&str; 4] = [RUN_STORAGE, RUN_DEVICE, RUN_GUARD, RUN_EXPORT];
+pub(crate) const SUBCOMMANDS: [&str; 5] =
+    [RUN_STORAGE, RUN_DEVICE, RUN_GUARD, RUN_EXPORT, RUN_CHECK];
 
 /// Runs one of [`SUBCOMMANDS`], whose argument is JSON.
 pub(crate) fn run(subcommand: &str, options: &str) -> io::Result<()> {
@@ -38,6 +41,13 @@ pub(crate) fn run(subcommand: &str, options: &str) -> io::Result<()> {
         // It notices the end of the worker by itself, and unmounts first.
         kernel_device::prepare_process("seaworthy-snap", false);
         return runtime.block_on(kernel_device::run_export(options));
+    }
+    if subcommand == RUN_CHECK {
+        let CheckOptions { check: options } = serde_json::from_str(options)?;
+        let runtime = start(&options.log)?;
+        kernel_device::prepare_process("seaworthy-fsck", false);
+        let env = rt::real::env("device")?;
+        return runtime.block_on(kernel_device::run_check(&env, options));
     }
     let options: DeviceOptions = serde_json::from_str(options)?;
     let runtime = start(&options.log)?;
