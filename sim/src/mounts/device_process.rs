@@ -161,18 +161,7 @@ impl DeviceProcess {
     }
 
     async fn attach(&self) -> Result<&Device, device::Error> {
-        let (host, own) = (&self.0.host, &self.0.config);
-        let (env, mut limits) = (host.env(Owner::Device), Limits::default());
-        limits.lease = env.clock.time_scale().of(limits.lease);
-        let config = device::Config {
-            net: env.net.clone(),
-            address: DEVICES_ADDRESS.to_owned(),
-            group: own.group,
-            generation: own.generation,
-            size_bytes: own.size_bytes,
-            limits,
-        };
-        let device = Device::attach(&env, config).await?;
+        let device = attach(&self.0.host, Owner::Device, &self.0.config).await?;
         Ok(self.0.device.get_or_init(|| device))
     }
 
@@ -308,6 +297,27 @@ impl mounter::Device for DeviceProcess {
         let this = self.clone();
         Box::pin(async move { this.end("the device was aborted") })
     }
+}
+
+/// Attaches a volume in the process `owner`.
+pub(super) async fn attach(
+    host: &Host,
+    owner: Owner,
+    config: &DeviceConfig,
+) -> Result<Device, device::Error> {
+    let env = host.env(owner);
+    let mut limits = Limits::default();
+    limits.lease = env.clock.time_scale().of(limits.lease);
+
+    let config = device::Config {
+        net: env.net.clone(),
+        address: DEVICES_ADDRESS.to_owned(),
+        group: config.group,
+        generation: config.generation,
+        size_bytes: config.size_bytes,
+        limits,
+    };
+    Device::attach(&env, config).await
 }
 
 fn has_ended(state: &DeviceState) -> bool {

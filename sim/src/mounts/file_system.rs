@@ -266,7 +266,9 @@ fn scan(root: &Path, prefix: &str, tree: &mut Tree) -> io::Result<()> {
 fn superblock(commits: u64, log: &[u8]) -> Vec<u8> {
     let fields = [commits, log.len() as u64, xxh3_64(log), !commits];
     let bytes = fields.map(u64::to_le_bytes).concat();
-    bytes.repeat(BLOCK_BYTES / bytes.len())
+    let mut block = bytes.repeat(BLOCK_BYTES / bytes.len());
+    block::ext4::mark_clean(&mut block);
+    block
 }
 
 fn field(superblock: &[u8], index: usize) -> u64 {

@@ -266,6 +266,29 @@ impl mounter::Host for Host {
         })
     }
 
+    /// No fault corrupts the file system, so this finds an error only if a device has failed.
+    fn check_file_system(&self, config: DeviceConfig) -> Outcome<String> {
+        let this = self.clone();
+        Box::pin(async move {
+            let recorder = &this.cluster.recorder;
+            let dir = config.dir.file_name().unwrap_or_default().to_string_lossy();
+            if this.machine.uses_mount(&dir) {
+                recorder.fail(failure!(Writers, "checked_in_use: {dir} on {}", this.name));
+            }
+
+            let checking = async {
+                let device = device_process::attach(&this, Owner::Worker, &config).await?;
+                if device.is_formatted() && FileSystem::read(&device).await?.is_none() {
+                    recorder.fail(failure!(VolumeData, "volume_data_lost: {dir} is corrupt"));
+                }
+                device.detach().await
+            };
+            checking.await.map_err(|error| error.to_string())?;
+            recorder.sometimes("a volume's file system was checked");
+            Ok("clean".to_owned())
+        })
+    }
+
     fn devices(&self) -> Outcome<Vec<Arc<dyn Device>>> {
         let devices = self.machine.mounts().devices().into_iter();
         let devices = devices.map(|device| Arc::new(device) as Arc<dyn Device>);

@@ -99,6 +99,11 @@ impl RaftChecker {
         self.abandoned.insert(group, lost);
     }
 
+    /// The disk of `node` was restored from a snapshot, so it may vote again in the same terms.
+    pub fn forget_votes(&mut self, node: NodeId) {
+        self.votes.retain(|(_, voter, _), _| *voter != node);
+    }
+
     fn is_abandoned(&self, group: GroupId, node: NodeId) -> bool {
         self.abandoned
             .get(&group)

@@ -215,6 +215,9 @@ impl Operator {
                     && rng.random_bool(plan.scenario.workload.generated.resizes)
                 {
                     self.grow_volume(rng).await;
+                    if !plan.two_versions && rng.random_bool(0.3) {
+                        self.check_volume(rng).await;
+                    }
                 }
                 let step = if converts {
                     Step::Convert

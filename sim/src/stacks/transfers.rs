@@ -40,13 +40,22 @@ impl Operator {
     pub(super) async fn move_volume(&self, worker: &str, rng: &mut impl RngExt) -> Option<()> {
         let (name, _) = self.pick_volume(rng)?;
         self.start_move(&name, worker).await?;
+        self.maybe_cancel(&name, rng).await
+    }
+
+    pub(super) async fn check_volume(&self, rng: &mut impl RngExt) -> Option<()> {
+        let (name, _) = self
+            .pick_volume(rng)
+            .filter(|(_, place)| place.is_replicated)?;
+        self.model().disturb_volumes();
+        self.call(volume::<CheckVolume>(&name)).await?;
+        self.maybe_cancel(&name, rng).await
+    }
+
+    async fn maybe_cancel(&self, name: &str, rng: &mut impl RngExt) -> Option<()> {
         madsim::time::sleep(Duration::from_millis(rng.random_range(0..900))).await;
-        let transfer = self
-            .call(volume::<ShowVolume>(&name))
-            .await?
-            .volume
-            .transfer;
-        self.cancel(&name, transfer.filter(|_| rng.random_bool(0.3))?.id.0)
+        let transfer = self.call(volume::<ShowVolume>(name)).await?.volume.transfer;
+        self.cancel(name, transfer.filter(|_| rng.random_bool(0.3))?.id.0)
             .await
     }
 

@@ -319,6 +319,11 @@ impl Recorder {
         self.lock().oracle.rebuilt(group, last, lost);
     }
 
+    /// See [`RaftChecker::forget_votes`].
+    pub(crate) fn forget_votes(&self, node: NodeId) {
+        self.lock().oracle.forget_votes(node);
+    }
+
     /// Checks an event of the storage process `node`.
     pub(crate) fn check_volume(&self, node: NodeId, event: &Event) {
         self.lock().oracle.check_volume(node, event);

@@ -13,15 +13,42 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use workloads::blocks::BLOCK_BYTES;
 
+/// All files of a machine at one moment.
+pub(super) struct DiskSnapshot {
+    host: String,
+    files: Vec<(String, Vec<u8>)>,
+}
+
+impl DiskSnapshot {
+    pub(super) fn take(machine: usize) -> Self {
+        let host = host_name(machine);
+        let disk = simdisk::disk(&host);
+        let mut files = Vec::new();
+        for (path, _) in disk.list_files() {
+            files.extend(disk.read_file(&path).map(|bytes| (path, bytes)));
+        }
+        DiskSnapshot { host, files }
+    }
+
+    /// The machine must be off.
+    pub(super) fn restore(self) {
+        let disk = simdisk::disk(&self.host);
+        disk.wipe();
+        disk.power_on();
+        for (path, bytes) in self.files {
+            let path = format!("/simdisk/{}/{path}", self.host);
+            write_sparse(path.as_ref(), &bytes).expect("the disk has no faults");
+        }
+        simdisk::clear_debt();
+        disk.power_loss(CrashMode::KeepAll);
+    }
+}
+
 impl Run {
     /// A machine returns with an older copy of its disk, like a virtual machine from a snapshot.
     pub(super) async fn roll_back_disk(&mut self) -> Result<(), Failure> {
         let machine = self.machine_for(0).ok_or("no replica is left")?;
-        let name = host_name(machine);
-        let (disk, mut files) = (simdisk::disk(&name), Vec::new());
-        for (path, _) in disk.list_files() {
-            files.extend(disk.read_file(&path).map(|bytes| (path, bytes)));
-        }
+        let snapshot = DiskSnapshot::take(machine);
         for _ in 0..self.rng.random_range(1..30_u32) {
             self.tick().await;
         }
@@ -39,14 +66,7 @@ impl Run {
         })
         .await?;
         sleep(TICK).await;
-        disk.wipe();
-        disk.power_on();
-        for (path, bytes) in files {
-            let path = format!("/simdisk/{name}/{path}");
-            write_sparse(path.as_ref(), &bytes).expect("the disk has no faults");
-        }
-        simdisk::clear_debt();
-        disk.power_loss(CrashMode::KeepAll);
+        snapshot.restore();
         lock(&self.shared.placement).rolled_back = Some(machine);
         self.machines[machine].down_until = std::time::Duration::ZERO;
         self.shared

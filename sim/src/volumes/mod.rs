@@ -2,11 +2,12 @@
 //! and allows faults at a rate at which no scheduler would keep a task running.
 //!
 //! Reading order: `machine`, a storage process; `placement`, which stands in for the managers;
-//! `writer`, the workload; `faults`, `disks` and `slow_net`; `check`, the rules besides
-//! [`workloads::blocks`].
+//! `writer`, the workload; `faults`, `disks`, `divergence` and `slow_net`; `check`, the rules
+//! besides [`workloads::blocks`].
 
 mod check;
 mod disks;
+mod divergence;
 mod faults;
 mod machine;
 mod placement;
@@ -156,6 +157,9 @@ impl Run {
         let mut images = Vec::new();
         for volume in 0..self.volumes {
             images.push(self.check_replicas(volume).await?);
+        }
+        if is_simple && self.rng.random_bool(0.35) {
+            return self.diverge().await;
         }
         if self.volumes == 1 && self.rng.random_bool(shared.settings.promotions) {
             let last = self.machine_for(0).ok_or("no replica is left")?;

@@ -74,6 +74,8 @@ pub(super) struct Placement {
     volumes: Vec<Volume>,
     /// The machine that may find that it has lost entries, and become a new member.
     pub(super) rolled_back: Option<usize>,
+    /// The machine that gets the next replica, as a worker does whose replica was lost.
+    pub(super) preferred: Option<usize>,
     /// Of the running processes.
     reports: BTreeMap<usize, Vec<ReplicaReport>>,
 }
@@ -161,7 +163,11 @@ impl Placement {
         }
         for volume in &mut self.volumes {
             while volume.group.replicas.len() < REPLICAS && volume.group.promotion.is_none() {
-                let Some(node) = one_of(&volume.spare_nodes(&self.nodes), rng) else {
+                let mut spare = volume.spare_nodes(&self.nodes);
+                if let Some(machine) = self.preferred {
+                    spare.retain(|node| self.nodes.get(&machine) == Some(node));
+                }
+                let Some(node) = one_of(&spare, rng) else {
                     break;
                 };
                 volume.group.replicas.insert(node);
@@ -225,6 +231,15 @@ impl Placement {
             .iter()
             .filter(|(_, replicas)| replicas.iter().any(fits));
         found.map(|(machine, _)| *machine).collect()
+    }
+
+    pub(super) fn node_of(&self, machine: usize) -> Option<NodeId> {
+        self.nodes.get(&machine).copied()
+    }
+
+    /// Also those of groups that the machine has created by itself.
+    pub(super) fn replicas_of(&self, machine: usize) -> &[ReplicaReport] {
+        self.reports.get(&machine).map_or(&[], Vec::as_slice)
     }
 
     pub(super) fn rebuilding(&self, volume: usize) -> Vec<usize> {
