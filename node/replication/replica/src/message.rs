@@ -595,3 +595,15 @@ pub fn admit<S: Storage>(message: &Message, node: &RawNode<S>) -> Result<(), Inv
     }
     Ok(())
 }
+
+/// Lets a heartbeat commit only entries that are known to be its sender's.
+///
+/// A heartbeat names no term for its commit index: the leader relies on what this node has
+/// acknowledged. A disk from an old snapshot may have other entries there. A log that ends in the
+/// leader's term is a prefix of the leader's log, and any other one commits with the next append.
+pub fn limit_commit<S: Storage>(message: &mut Message, node: &RawNode<S>) {
+    let log = &node.raft.raft_log;
+    if message.msg_type == MessageType::MsgHeartbeat as i32 && log.last_term() != message.term {
+        message.commit = message.commit.min(log.committed);
+    }
+}

@@ -1,7 +1,9 @@
 //! Messages of a correct node are converted unchanged, and raft-rs never
 //! panics on any converted message.
 
-use super::{Invalid, RaftMessage, SnapshotFile, WireEntry, WireSnapshot, admit, to_wire};
+use super::{
+    Invalid, RaftMessage, SnapshotFile, WireEntry, WireSnapshot, admit, limit_commit, to_wire,
+};
 use base::types::{GroupId, NodeId};
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -331,6 +333,28 @@ fn commit_index_beyond_the_log_does_not_crash_the_node() {
         })
     );
     assert!(!node.receive(wire));
+}
+
+#[test]
+fn a_heartbeat_commits_only_entries_of_its_leader() {
+    let mut node = Node::new();
+    let entry = raft::eraftpb::Entry {
+        index: 2,
+        term: 3,
+        ..Default::default()
+    };
+    node.raw.raft.raft_log.append(&[entry]);
+
+    let commit_of = |term| {
+        let mut heartbeat = Message {
+            term,
+            commit: 2,
+            ..open(of(MessageType::MsgHeartbeat)).unwrap()
+        };
+        limit_commit(&mut heartbeat, &node.raw);
+        heartbeat.commit
+    };
+    assert_eq!((commit_of(3), commit_of(5)), (2, 1));
 }
 
 #[test]

@@ -264,7 +264,8 @@ impl Core {
     }
 
     /// Processes a validated message from a peer.
-    pub fn step(&mut self, message: Message) {
+    pub fn step(&mut self, mut message: Message) {
+        crate::message::limit_commit(&mut message, &self.raw);
         if !self.step_stateless(&message) {
             return;
         }
