@@ -59,11 +59,18 @@ impl Run {
             if self.term_on(machine).await? >= lost_term {
                 break;
             }
+            self.cut_power(machine); // If it leads, the next leader has a later term.
         }
 
         lock(&shared.placement).rolled_back = Some(intact);
         lock(&shared.placement).preferred = Some(intact);
         self.machines[intact].down_until = Duration::ZERO;
+        let has_left = |run: &Run| lock(&run.shared.placement).rolled_back.is_none();
+        self.until("the intact replica leaves its group", has_left)
+            .await?;
+        // Within one term, the managers ignore a leader until it has passed the lost history.
+        self.write_marker(lagging, 1, CURRENT, 16).await?;
+
         let kept = |run: &Run| {
             let placement = lock(&run.shared.placement);
             let mut replicas = placement.replicas_of(intact).iter();
