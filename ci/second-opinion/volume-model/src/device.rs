@@ -89,6 +89,7 @@ impl Device {
                 attachment: Attachment { epoch: 1, nonce },
                 generation: setup.generation,
                 lease_ms: setup.lease.as_millis() as u32,
+                predecessor: None,
             },
             renews_from: None,
             lease: WriterLease::new(setup.lease),
@@ -123,6 +124,7 @@ impl Device {
         match proposal {
             Proposal::Attach { epoch } => {
                 let mut attach = self.attach;
+                attach.predecessor = attach.predecessor.filter(|_| epoch == self.epoch());
                 attach.attachment.epoch = epoch;
                 Command::Attach(attach)
             }

@@ -68,6 +68,9 @@ pub struct Attach {
     /// Duration of this writer's leases.
     #[prost(uint32, tag = "3")]
     pub lease_ms: u32,
+    /// The nonce of the epoch that it follows, if the writer knows it. Version 0.2 ignores it.
+    #[prost(fixed64, optional, tag = "4")]
+    pub predecessor: Option<u64>,
 }
 
 /// A batch of changes, which take effect in order.

@@ -149,6 +149,11 @@ impl Header {
         if attach.attachment.epoch != self.attachment.epoch + 1 {
             return Verdict::OutOfOrder;
         }
+        // Two histories can have equal terms (see `lineage`), so that Raft appends one to the
+        // other. This keeps the foreign writer, and so its writes, out of the image.
+        if (attach.predecessor).is_some_and(|nonce| nonce != self.attachment.nonce) {
+            return Verdict::OutOfOrder;
+        }
         self.generation = attach.generation;
         self.attachment = attach.attachment;
         self.is_attached = true;

@@ -39,6 +39,7 @@ impl Replica {
             attachment,
             generation,
             lease_ms: 4_000,
+            predecessor: None,
         }))
     }
 
@@ -155,4 +156,20 @@ fn successor_waits_for_a_renewal_outside_the_log() {
     replica.attach(SECOND, 5);
     assert_eq!(replica.timer.wait(replica.now).as_millis(), 4_500);
     assert!(!replica.timer.grant(FIRST, &replica.header, replica.now));
+}
+
+#[test]
+fn a_writer_of_another_history_cannot_attach() {
+    let mut header = Header::default();
+    let mut attach = |epoch, predecessor| {
+        header.apply(&Command::Attach(Attach {
+            attachment: Attachment { epoch, nonce: 7 },
+            predecessor,
+            ..Attach::default()
+        }))
+    };
+
+    assert_eq!(attach(1, None), Verdict::Applied);
+    assert_eq!(attach(2, Some(8)), Verdict::OutOfOrder);
+    assert_eq!(attach(2, Some(7)), Verdict::Applied);
 }

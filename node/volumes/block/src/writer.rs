@@ -31,6 +31,7 @@ impl Attach {
             return AttachStep::Fenced;
         }
         self.attachment.epoch = outcome.header.attachment.epoch + 1;
+        self.predecessor = Some(outcome.header.attachment.nonce);
         AttachStep::Retry(self)
     }
 }

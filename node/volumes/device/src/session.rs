@@ -64,6 +64,7 @@ impl Session {
             },
             generation,
             lease_ms: u32::try_from(config.limits.lease.as_millis()).unwrap_or(u32::MAX),
+            predecessor: None,
         };
         let mut pauses = backoff();
         let header = loop {

@@ -45,7 +45,7 @@ impl Log {
         let attach = Command::Attach(Attach {
             attachment: WRITER,
             generation: 1,
-            lease_ms: 0,
+            ..Attach::default()
         });
         let entry = |command: Command| (Bytes::from(command.to_vec()), Contents::new());
         Log(vec![entry(Command::Grow(SIZE_BLOCKS)), entry(attach)])
