@@ -52,6 +52,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
+use workloads::injected::FaultKind;
 use workloads::ledger::TaskProcess;
 use workloads::nemesis::{FaultLog, Period};
 use workloads::requests::{self, Request};
@@ -136,11 +137,16 @@ impl Traffic {
         };
 
         let (host, period) = (&server.bridge.host, (opened, now));
+        // Once managers give up on a worker, proxies disconnect clients that wait for its tasks.
+        let has_verdict = (state.tables.values()).any(|table| !table.unreachable.is_empty());
+        let is_explained = self.recorder.injected(|faults| {
+            faults.explains_broken_connection(host, period)
+                || has_verdict && faults.had(host, &FaultKind::WorkerDown, period)
+        });
+
         state.proxy_ended < Some(opened)
             && state.breaks_from.is_none_or(|from| now < from)
-            && !self
-                .recorder
-                .injected(|faults| faults.explains_broken_connection(host, period))
+            && !is_explained
     }
 
     /// Whether a proxy has dropped a CA since `time`. It must then close the tunnels that this CA
