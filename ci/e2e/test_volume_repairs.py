@@ -105,7 +105,7 @@ def test_a_restored_disk_loses_nothing_while_the_others_run(new_cluster):
     if "must not vote" in restored.log():
         join_again(restored, good)
     expect_status(cluster, a="healthy")
-    good.cli("cluster health", "everything is healthy", 60)
+    good.cli("cluster health", "quorum OK (3/3)", 60)
 
     good.power_off()
     inside(restored, "cat /a/file", "new", 90)
@@ -142,7 +142,7 @@ def test_writes_that_a_restored_disk_has_lost_are_kept_and_reported(new_cluster)
 
     restored.cli(f"volume rm {kept}")
     run("rm", "-r", log)
-    restored.cli("cluster health", "everything is healthy", 60)
+    assert "lost writes" not in restored.cli("cluster health", "quorum OK (3/3)", 60)
     until("only one replica is left", lambda: len(list(good.data.glob("worker/storage/**/image"))) == 1, 60)
 
 
