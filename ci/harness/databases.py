@@ -226,7 +226,7 @@ class Fio(Database):
         while not stop.wait(0.1):
             try:
                 with self.connect(timeout) as query:
-                    # The run of a connection that has timed out must end before the next one begins.
+                    # The run of a connection that has timed out must end before the next one.
                     query("exec 9> /tmp/lock; flock 9;")
                     while not stop.wait(0.001):
                         self.burst.wait(4 * PAUSE_S)

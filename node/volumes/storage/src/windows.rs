@@ -2,8 +2,8 @@
 //!
 //! Volumes with the same replicas share their connections and logs, and so one window. It follows
 //! the delay that the writes cause, as in LEDBAT (RFC 6817): it grows while a write takes little
-//! longer than the fastest recent one, and shrinks otherwise. Volumes take turns, small writes never
-//! wait, and a volume that writes alone is not limited.
+//! longer than the fastest recent one, and shrinks otherwise. Volumes take turns, small writes
+//! never wait, and a volume that writes alone is not limited.
 
 use base::knobs::Knobs;
 use base::sync::lock;
