@@ -5,14 +5,23 @@
 //! is about 8 % of a sweep. Profilers cannot name the functions afterwards.
 #![expect(unsafe_code, reason = "std has no API for mappings")]
 
-use libc::{c_int, c_void, dl_phdr_info};
+use libc::{PR_SET_THP_DISABLE, c_int, c_ulong, c_void, dl_phdr_info};
 
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 /// No other thread may run. After a failure, the program stays where it is.
 pub(crate) fn remap_program() {
+    // The allocator has disabled them for the process. Those that exist survive that.
+    allow_huge_pages(true);
     // SAFETY: the callback has the required signature, and needs no data.
     unsafe { libc::dl_iterate_phdr(Some(remap_first_object), std::ptr::null_mut()) };
+    allow_huge_pages(false);
+}
+
+fn allow_huge_pages(is_allowed: bool) {
+    let (is_disabled, unused) = (c_ulong::from(!is_allowed), c_ulong::MIN);
+    // SAFETY: this option takes only numbers.
+    unsafe { libc::prctl(PR_SET_THP_DISABLE, is_disabled, unused, unused, unused) };
 }
 
 /// The first object is the program. The result stops the iteration.
