@@ -9,13 +9,14 @@ use kv::site::{FeedQuery, Phase};
 use scenarios::{Failure, Incident, failure};
 use state::command::{Command, Op};
 use std::time::Duration;
+use workloads::injected::FaultKind;
 
 /// Returns the failover that the operator has seen, if any. Faults may remain.
 pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failover>, Failure> {
     let primary = pair.pair_state().primary;
     let standby = 1 - primary;
     match incident {
-        Incident::Switch => return pair.fail_over(standby, "").await.map(Some),
+        Incident::Switch => return switch(pair, standby).await,
         Incident::CutDuringSwitch | Incident::CrashesDuringSwitch => {
             let (printed, ()) = tokio::join!(pair.fail_over(standby, ""), disturb(pair, incident));
             if printed
@@ -135,6 +136,21 @@ pub(super) fn describe(incident: Incident) -> &'static str {
         Incident::PrimaryLosesMajority => "All but one of the primary's managers lose power.",
         Incident::PrimaryLostWhileBehind => "The link fails, and later the primary.",
         Incident::PrimaryAndWitnessLost => "The primary and the witness lose power.",
+    }
+}
+
+/// A planned failover must succeed, unless messages take longer than it waits.
+async fn switch(pair: &Pair, standby: usize) -> Result<Option<Failover>, Failure> {
+    let began = pair.recorder.now();
+    let result = pair.fail_over(standby, "").await;
+
+    let period = (began, pair.recorder.now());
+    let was_lossy = pair.recorder.injected(|faults| {
+        (faults.iter()).any(|fault| fault.kind == FaultKind::LossyNetwork && fault.overlaps(period))
+    });
+    match result {
+        Err(error) if was_lossy && error.text.contains("cancelled") => Ok(None),
+        result => result.map(Some),
     }
 }
 
