@@ -65,7 +65,7 @@ def push_images():
     registry.push_postgres()
     registry.push_mariadb()
     registry.push("library/sqlite:latest", Layer().copy("/usr/bin/sqlite3"), Cmd=["sh", "-c", SQLITE])
-    registry.push("library/fio:latest", Layer().copy("/usr/bin/fio"), Cmd=["sh", "-c", FIO])
+    registry.push("library/fio:latest", Layer().copy("/usr/bin/fio", "/usr/bin/flock"), Cmd=["sh", "-c", FIO])
 
 
 def create_all(address):
