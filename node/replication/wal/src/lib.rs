@@ -138,7 +138,7 @@ pub use trim::{SlowEntries, SlowGroups, Trimmed};
 use anchor::{Anchor, Claim};
 use base::disk_error::is_resource_exhausted;
 use base::types::{GroupId, Index};
-use disk::Dir;
+use disk::{Dir, PAGE_BYTES};
 use retention::Retention;
 use sector::{Header, PAYLOAD_MAX, SECTOR};
 use segment::{Prepared, Segment};
@@ -611,12 +611,21 @@ impl Wal {
         sector::frame(payload, like, &mut self.frames);
         // A write past the end would grow the file: the sync would have to flush metadata too, and
         // the disk could fill up in the middle of a batch.
-        assert!(self.tail * SECTOR as u64 + self.frames.len() as u64 <= segment.bytes);
+        let start = self.tail * SECTOR as u64;
+        let end = start + self.frames.len() as u64;
+        assert!(end <= segment.bytes);
+
+        // To write a part of a page that is not cached, the kernel first reads it from the disk.
+        // So a batch that enters a page fills the rest of it with blank sectors.
+        let page_end = end.next_multiple_of(PAGE_BYTES as u64);
+        if page_end - PAGE_BYTES as u64 >= start {
+            let padded_len = page_end.min(segment.bytes) - start;
+            self.frames.resize(padded_len as usize, 0);
+        }
+
         segment.dirty = true;
-        segment
-            .file
-            .write_at(&self.frames, self.tail * SECTOR as u64)?;
-        self.tail += (self.frames.len() / SECTOR) as u64;
+        segment.file.write_at(&self.frames, start)?;
+        self.tail = end / SECTOR as u64;
         self.next_batch += 1;
         Ok(())
     }

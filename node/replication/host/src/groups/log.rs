@@ -26,9 +26,10 @@ use wal::{GroupLog, Record, Wal};
 /// Pause before the log is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_secs(5);
 
-/// Files that the log keeps for reuse. A round of saves frees `Knobs::stream_unsaved_bytes` at
-/// once, which are four or five.
-const PREPARED_MAX: usize = 6;
+/// Files that the log keeps for reuse. When an idle group releases its old entries, a trim frees
+/// about `wal::Options::segments_held_max` at once. Each file that is deleted then must later be
+/// filled with zeros again.
+const PREPARED_MAX: usize = 10;
 
 /// What to do if the log has lost something.
 const REPLACE: &str = "all of its partition replicas stay offline; everything else keeps working. To recover them, \
