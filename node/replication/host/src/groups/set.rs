@@ -587,12 +587,13 @@ impl GroupSet {
                 continue;
             }
             group.end_turn(host);
+            if !group.is_quiet() {
+                self.awake.insert(id);
+            } else if self.awake.remove(&id) {
+                // Every member has all entries, so nobody will ask for them soon.
+                group.handle(host, GroupEvent::ReleaseMemory);
+            }
             self.backlogs.set(id, group.backlog());
-            if group.is_quiet() {
-                self.awake.remove(&id)
-            } else {
-                self.awake.insert(id)
-            };
             if group.has_unsent_commit() {
                 self.unsent_commits.insert(id)
             } else {
