@@ -5,6 +5,7 @@ use base::types::{GroupId, Index, Revision, Term};
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use store::snapshot;
 use store::snapshot::SnapshotInfo;
 
@@ -29,6 +30,10 @@ pub trait StateMachine: Sized + Send + 'static {
     /// True if the machine saves its state itself, as far as [`Applied::durable`] says. Then a
     /// snapshot file is written only when a follower needs one.
     const SAVES_STATE: bool = false;
+
+    /// The least time between two batches of a follower. If nobody waits for its state, it can
+    /// apply many small entries at once, and need not wake a thread for each.
+    const FOLLOWER_PAUSE: Duration = Duration::ZERO;
 
     /// Loads what the machine has saved itself, and returns its position; none if there is nothing.
     /// Called once, before everything else. Unless the log has all entries of the group, a missing

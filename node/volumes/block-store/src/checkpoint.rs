@@ -3,7 +3,9 @@
 
 use crate::Error;
 use crate::extents::Table;
+use crate::volume::Volume;
 use base::disk_error::is_unreadable;
+use base::sync::lock;
 use base::types::{ClusterId, GroupId, Index, Term};
 use base::view::{Memory, Writes};
 use block::{Header, Lineage};
@@ -13,7 +15,8 @@ use raft::eraftpb::ConfState;
 use replica::state_machine::{LoadError, SnapshotTarget};
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use store::snapshot::{self, Description, SnapshotInfo};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -44,8 +47,59 @@ pub(crate) struct State {
     pub(crate) lineage: Lineage,
 }
 
-/// Replaces the checkpoint in `dir`. After [`Error::Retry`] the previous one is still in force.
-pub(crate) fn save(dir: &Path, group: GroupId, state: &State, table: &Table) -> Result<(), Error> {
+/// A checkpoint whose contents are fixed. It is written without the lock of its replica.
+///
+/// Later entries may change the image meanwhile. Their blocks then fail its checksums, as do those
+/// that are written after any checkpoint.
+pub(crate) struct Checkpoint {
+    /// The last entry that it contains.
+    pub(crate) index: u64,
+    /// See [`Status::covered`](crate::Status::covered).
+    pub(crate) covered: u64,
+    dir: PathBuf,
+    image: Arc<File>,
+    checksums: Arc<File>,
+    state_file: Vec<u8>,
+    result: Mutex<Option<Result<(), Error>>>,
+}
+
+impl Checkpoint {
+    /// Fixes the present state of `volume` as its next checkpoint.
+    pub(crate) fn begin(
+        dir: PathBuf,
+        group: GroupId,
+        state: &State,
+        volume: &mut Volume,
+    ) -> Result<Arc<Checkpoint>, Error> {
+        let extents = &mut volume.extents;
+        extents.write_pages()?;
+
+        let checkpoint = Arc::new(Checkpoint {
+            index: state.index,
+            covered: state.index.max(extents.table.copied),
+            dir,
+            image: Arc::clone(&volume.image.file),
+            checksums: extents.file(),
+            state_file: encode(group, state, &extents.table),
+            result: Mutex::default(),
+        });
+        extents.reserve_slots(Arc::clone(&checkpoint));
+        Ok(checkpoint)
+    }
+
+    /// The first caller writes it, and others wait for that. All get the same result. After
+    /// [`Error::Retry`], the previous checkpoint is still in force.
+    pub(crate) fn write(&self) -> Result<(), Error> {
+        let write = || {
+            (self.checksums.sync_data()).map_err(Error::sync("the checksums"))?;
+            self.image.sync_data().map_err(Error::sync("the image"))?;
+            replace(&self.dir, &self.state_file)
+        };
+        lock(&self.result).get_or_insert_with(write).clone()
+    }
+}
+
+fn encode(group: GroupId, state: &State, table: &Table) -> Vec<u8> {
     table.check_invariants(state.index);
 
     let mut bytes = FORMAT.to_le_bytes().to_vec();
@@ -53,11 +107,15 @@ pub(crate) fn save(dir: &Path, group: GroupId, state: &State, table: &Table) -> 
     bytes.extend(state.encode_length_delimited_to_vec());
     table.encode(&mut bytes).expect("a vector grows");
     bytes.extend(xxh3_64(&bytes).to_le_bytes());
+    bytes
+}
+
+fn replace(dir: &Path, bytes: &[u8]) -> Result<(), Error> {
     let temporary = dir.join(TEMPORARY_NAME);
     let replace = || -> io::Result<File> {
         let directory = File::open(dir)?;
         let mut file = File::create(&temporary)?;
-        file.write_all(&bytes)?;
+        file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&temporary, dir.join(NAME))?;
         Ok(directory)

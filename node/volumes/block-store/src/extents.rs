@@ -2,20 +2,26 @@
 //!
 //! The table is in memory, and lists only extents that were written. Each has two slots for its
 //! page in the file `checksums`. The slot that the last checkpoint names is never overwritten.
+//! While the next one is being written, it may name the other slot, so changed pages stay in memory.
 
 use crate::Error;
+use crate::checkpoint::Checkpoint;
 use crate::image::{BlockSum, Image, UNKNOWN, ZERO, checksum};
 use crate::snapshot::UsedExtent;
 use block::BLOCK_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::num::NonZeroU64;
 use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
 
 /// The checksums of an extent fill one block, so an extent has 2 MiB.
 pub(crate) const EXTENT_BLOCKS: usize = BLOCK_BYTES / size_of::<u64>();
 
 /// Changed pages that are kept in memory, besides those of one operation.
 const DIRTY_PAGES_MAX: usize = 128;
+/// The same while a checkpoint is being written. Further writes wait for it.
+const DIRTY_PAGES_DURING_CHECKPOINT_MAX: usize = 1_024;
 
 pub(crate) fn blocks_of(number: u32) -> Range<u64> {
     let first = u64::from(number) * EXTENT_BLOCKS as u64;
@@ -188,6 +194,8 @@ pub(crate) struct Extents {
     dirty: BTreeMap<u32, Page>,
     /// Extents that have changed their slot since the last checkpoint.
     moved: BTreeSet<u32>,
+    /// The checkpoint that has begun, until its result is known here.
+    checkpoint: Option<Arc<Checkpoint>>,
 }
 
 impl Extents {
@@ -199,6 +207,7 @@ impl Extents {
             file,
             dirty: BTreeMap::new(),
             moved: BTreeSet::new(),
+            checkpoint: None,
         }
     }
 
@@ -300,13 +309,19 @@ impl Extents {
     }
 
     pub(crate) fn make_room(&mut self) -> Result<(), Error> {
-        if self.dirty.len() < DIRTY_PAGES_MAX {
+        let pages_max = match self.checkpoint {
+            Some(_) => DIRTY_PAGES_DURING_CHECKPOINT_MAX,
+            None => DIRTY_PAGES_MAX,
+        };
+        if self.dirty.len() < pages_max {
             return Ok(());
         }
         self.write_pages()
     }
 
-    fn write_pages(&mut self) -> Result<(), Error> {
+    /// Afterwards the file has all pages that the table names, though not durably.
+    pub(crate) fn write_pages(&mut self) -> Result<(), Error> {
+        self.release_slots()?;
         while let Some(dirty) = self.dirty.first_entry() {
             let (number, block) = (*dirty.key(), dirty.get().to_block());
             let extent = self.table.extents.entry(number).or_default();
@@ -323,21 +338,36 @@ impl Extents {
         Ok(())
     }
 
-    /// Makes all pages durable that the table names.
-    pub(crate) fn sync(&mut self) -> Result<(), Error> {
-        self.write_pages()?;
-        (self.file.file.sync_data()).map_err(Error::sync("the checksums"))
+    pub(crate) fn file(&self) -> Arc<File> {
+        Arc::clone(&self.file.file)
     }
 
-    /// The table is durable, so the other slots are free.
-    pub(crate) fn on_checkpoint(&mut self) {
+    /// Keeps the slots that the table names now, because `checkpoint` names them.
+    pub(crate) fn reserve_slots(&mut self, checkpoint: Arc<Checkpoint>) {
         assert!(
             self.dirty.is_empty(),
             "the table names a page that is not stored"
         );
         let used = self.table.extents.values().map(|extent| extent.used_blocks);
         debug_assert_eq!(self.used_blocks, used.map(u64::from).sum::<u64>());
-        self.moved.clear();
+
+        let previous = self.checkpoint.replace(checkpoint);
+        assert!(previous.is_none(), "one checkpoint is written at a time");
+    }
+
+    /// Waits for the checkpoint that has begun. Its result decides which slots are free.
+    pub(crate) fn release_slots(&mut self) -> Result<(), Error> {
+        let Some(checkpoint) = &self.checkpoint else {
+            return Ok(());
+        };
+        match checkpoint.write() {
+            Ok(()) => self.moved.clear(),
+            Err(Error::Retry(_)) => {}
+            // Either checkpoint may survive a crash, so no slot is ever free again.
+            Err(error @ Error::SyncFailed(_)) => return Err(error),
+        }
+        self.checkpoint = None;
+        Ok(())
     }
 
     pub(crate) fn evict(&mut self) {

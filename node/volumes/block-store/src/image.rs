@@ -16,9 +16,11 @@ pub(crate) const ZERO: u64 = 0;
 /// Stands in for a checksum that was lost. No data matches it.
 pub(crate) const UNKNOWN: u64 = 1;
 
-/// Write-back starts after this many bytes. If a checkpoint had to write everything, the commits of
-/// all volumes would wait for it.
+/// Write-back is due after this many bytes. If a checkpoint wrote everything at once, the syncs of
+/// the log would queue behind it.
 const WRITE_BACK_BYTES: usize = 2 << 20;
+/// After this many, a write starts it by itself.
+const CACHED_BYTES_MAX: usize = 4 * WRITE_BACK_BYTES;
 
 /// Not a CRC: replicas compare blocks by their checksums, and all blocks that end with their own
 /// CRC, as metadata often does, have the same one.
@@ -117,7 +119,7 @@ impl Image {
         assert!(data.len().is_multiple_of(BLOCK_BYTES), "a partial block");
         self.file.write_all_at(data, bytes_of(first))?;
         self.cached_bytes += data.len();
-        if self.cached_bytes >= WRITE_BACK_BYTES {
+        if self.cached_bytes >= CACHED_BYTES_MAX {
             self.evict();
         }
         Ok(())
@@ -148,13 +150,26 @@ impl Image {
         rustix::fs::fallocate(&self.file, punch, bytes_of(first), bytes_of(blocks))
     }
 
-    /// Starts the write-back of dirty pages, and drops clean ones from the page cache. The file
-    /// system on the volume has its own cache.
-    pub(crate) fn evict(&mut self) {
-        self.cached_bytes = 0;
-        // Only a hint. The next sync reports failed writes.
-        rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed).ok();
+    pub(crate) fn needs_write_back(&self) -> bool {
+        self.cached_bytes >= WRITE_BACK_BYTES
     }
+
+    /// Returns the file, which the caller must [`evict`].
+    pub(crate) fn begin_write_back(&mut self) -> Arc<File> {
+        self.cached_bytes = 0;
+        Arc::clone(&self.file)
+    }
+
+    pub(crate) fn evict(&mut self) {
+        evict(&self.begin_write_back());
+    }
+}
+
+/// Starts the write-back of dirty pages, and drops clean ones from the page cache. The file system
+/// on the volume has its own cache.
+pub(crate) fn evict(file: &File) {
+    // Only a hint. The next sync reports failed writes.
+    rustix::fs::fadvise(file, 0, None, Advice::DontNeed).ok();
 }
 
 /// Reads the blocks from `first` on. What is beyond the end of the file stays as it is in `buffer`.

@@ -38,14 +38,14 @@ mod tests;
 mod volume;
 
 pub use checkpoint::Frozen;
-pub use machine::{Machine, Setup, Status};
+pub use machine::{Chores, Machine, Setup, Status, WriteBack};
 pub use offline::{Recovered, StoredReplica, recover, split_off, stored_summary};
 pub use read::PreparedRead;
 pub use resync::{Pass, Progress};
 pub use snapshot::{CHUNK_BLOCKS, Chunk, Snapshot, SnapshotError, UsedExtent};
 pub use volume::DIR;
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     /// The operation may be repeated, for example when the disk has space again.
     #[error("{0}")]

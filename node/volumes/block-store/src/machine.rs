@@ -2,11 +2,12 @@
 //!
 //! Writes are durable in the log, so they are not synced when they are applied. A checkpoint syncs
 //! blocks and checksums, then replaces the state. After a restart the log repeats what followed.
+//! Most checkpoints are part of a [`WriteBack`], and delay no entry.
 
 use crate::Error;
-use crate::checkpoint::{self, Frozen, State};
+use crate::checkpoint::{self, Checkpoint, Frozen, State};
 use crate::extents::Table;
-use crate::image::bytes_of;
+use crate::image::{bytes_of, evict};
 use crate::read::PreparedRead;
 use crate::resync::Progress;
 use crate::volume::{DIR, Volume};
@@ -23,10 +24,11 @@ use replica::state_machine::{
     Applied, AppliedEntry, Committed, LoadError, Position, SnapshotTarget, StateMachine,
 };
 use rt::Clock;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use store::snapshot::{self, SnapshotInfo};
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
@@ -37,6 +39,9 @@ const ENTRY_BYTES: usize = 1 << 10;
 /// A checkpoint writes about 25 bytes for each extent. It waits for at least this many bytes of log
 /// for each, so that it stays a small part of all writes.
 const LOG_BYTES_PER_EXTENT: usize = 128;
+
+/// If write-back falls behind by so many checkpoints, writes wait for one. That bounds the log.
+const OVERDUE_CHECKPOINTS: usize = 2;
 
 pub struct Setup {
     pub cluster: ClusterId,
@@ -78,6 +83,30 @@ pub struct Status {
     pub failure: Option<String>,
 }
 
+/// The background work that is due. Unlike the [`Status`], it does not change with each entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Chores {
+    /// See [`Machine::begin_write_back`].
+    pub needs_write_back: bool,
+    pub needs_repair: bool,
+}
+
+/// Writes the image to the disk, without the lock of its machine.
+pub struct WriteBack {
+    image: Arc<File>,
+    checkpoint: Option<Arc<Checkpoint>>,
+}
+
+impl WriteBack {
+    /// [`Machine::end_write_back`] returns the result.
+    pub fn run(self) {
+        evict(&self.image);
+        if let Some(checkpoint) = self.checkpoint {
+            checkpoint.write().ok();
+        }
+    }
+}
+
 pub struct Machine {
     setup: Setup,
     /// None before it is loaded, and after a failed sync.
@@ -86,8 +115,11 @@ pub struct Machine {
     /// It has a lock of its own, so that a renewal never waits for the disk.
     lease: Arc<Mutex<LeaseTimer>>,
     pub(crate) unsaved_bytes: usize,
+    /// The checkpoint that has begun, and the part of `unsaved_bytes` that it contains.
+    checkpoint: Option<(Arc<Checkpoint>, usize)>,
     pub(crate) status: Status,
     published: watch::Sender<Status>,
+    chores: watch::Sender<Chores>,
 }
 
 impl Machine {
@@ -102,13 +134,19 @@ impl Machine {
             setup,
             lease: Arc::default(),
             unsaved_bytes: 0,
+            checkpoint: None,
             status: Status::default(),
-            published: watch::channel(Status::default()).0,
+            published: watch::Sender::default(),
+            chores: watch::Sender::default(),
         }
     }
 
     pub fn subscribe(&self) -> watch::Receiver<Status> {
         self.published.subscribe()
+    }
+
+    pub fn subscribe_chores(&self) -> watch::Receiver<Chores> {
+        self.chores.subscribe()
     }
 
     pub fn lease_timer(&self) -> Arc<Mutex<LeaseTimer>> {
@@ -151,19 +189,54 @@ impl Machine {
 
     /// Makes everything durable.
     pub fn checkpoint(&mut self) -> Result<(), Error> {
-        let (dir, group, state) = (self.dir(), self.setup.group, self.state.clone());
-        let volume = self.volume()?;
-        let result = (volume.sync())
-            .and_then(|()| checkpoint::save(&dir, group, &state, &volume.extents.table));
-        tracing::debug!(%group, index = state.index, ?result, "checkpoint");
+        // If that one has failed to sync, this one cannot begin. Otherwise it replaces it.
+        self.end_checkpoint().ok();
+        self.begin_checkpoint()?;
+        self.end_checkpoint()
+    }
+
+    /// Includes a checkpoint if one is due. Run the result, and then call
+    /// [`Machine::end_write_back`]. Any other method may be called in between.
+    pub fn begin_write_back(&mut self) -> Result<WriteBack, Error> {
+        self.end_checkpoint()?;
+        let is_due = self.unsaved_bytes >= self.checkpoint_bytes();
+        let write_back = WriteBack {
+            image: self.volume()?.image.begin_write_back(),
+            checkpoint: is_due.then(|| self.begin_checkpoint()).transpose()?,
+        };
+        Ok(write_back)
+    }
+
+    pub fn end_write_back(&mut self) -> Result<(), Error> {
+        self.end_checkpoint()?;
+        self.publish();
+        Ok(())
+    }
+
+    fn begin_checkpoint(&mut self) -> Result<Arc<Checkpoint>, Error> {
+        assert!(self.checkpoint.is_none());
+        let state = self.state.clone();
+        let checkpoint = Checkpoint::begin(self.dir(), self.setup.group, &state, self.volume()?)?;
+        self.checkpoint = Some((Arc::clone(&checkpoint), self.unsaved_bytes));
+        Ok(checkpoint)
+    }
+
+    /// Waits for the checkpoint that has begun, if there is one.
+    fn end_checkpoint(&mut self) -> Result<(), Error> {
+        let Some((checkpoint, saved_bytes)) = self.checkpoint.take() else {
+            return Ok(());
+        };
+        let result = (self.volume()?.extents.release_slots()).and_then(|()| checkpoint.write());
+        tracing::debug!(group = %self.setup.group, checkpoint.index, ?result, "checkpoint");
+
         match &result {
             Ok(()) => {
-                volume.extents.on_checkpoint();
-                self.on_saved();
+                self.unsaved_bytes -= saved_bytes;
+                self.on_saved(checkpoint.index, checkpoint.covered);
             }
             Err(Error::SyncFailed(reason)) => {
                 self.volume = None;
-                self.status.failure = Some(format!("{}: {reason}", dir.display()));
+                self.status.failure = Some(format!("{}: {reason}", self.dir().display()));
             }
             Err(Error::Retry(_)) => {}
         }
@@ -171,9 +244,14 @@ impl Machine {
         result
     }
 
-    pub(crate) fn is_checkpoint_due(&self) -> bool {
+    /// The bytes of log after which a checkpoint is due.
+    fn checkpoint_bytes(&self) -> usize {
         let extents = self.table().map_or(0, |table| table.extents.len());
-        self.unsaved_bytes >= (self.setup.checkpoint_bytes).max(extents * LOG_BYTES_PER_EXTENT)
+        (self.setup.checkpoint_bytes).max(extents * LOG_BYTES_PER_EXTENT)
+    }
+
+    pub(crate) fn is_checkpoint_overdue(&self) -> bool {
+        self.unsaved_bytes >= (1 + OVERDUE_CHECKPOINTS) * self.checkpoint_bytes()
     }
 
     /// Without space for a checkpoint, the log keeps its entries until a later attempt.
@@ -184,14 +262,13 @@ impl Machine {
         }
     }
 
-    fn on_saved(&mut self) {
+    fn on_saved(&mut self, index: u64, covered: u64) {
         // The log was trimmed, and snapshots were accepted, on the strength of these.
-        debug_assert!(self.state.index >= self.status.saved.0);
-        debug_assert!(self.covered() >= self.status.covered.0);
+        debug_assert!(index >= self.status.saved.0);
+        debug_assert!(covered >= self.status.covered.0);
 
-        self.unsaved_bytes = 0;
-        self.status.saved = Index(self.state.index);
-        self.status.covered = Index(self.covered());
+        self.status.saved = Index(index);
+        self.status.covered = Index(covered);
     }
 
     pub(crate) fn volume(&mut self) -> Result<&mut Volume, Error> {
@@ -239,6 +316,14 @@ impl Machine {
         self.published.send_if_modified(|published| {
             std::mem::replace(published, self.status.clone()) != self.status
         });
+
+        let is_cached = |volume: &Volume| volume.image.needs_write_back();
+        let chores = Chores {
+            needs_write_back: self.unsaved_bytes >= self.checkpoint_bytes()
+                || self.volume.as_ref().is_some_and(is_cached),
+            needs_repair: self.status.corrupt_blocks > 0,
+        };
+        (self.chores).send_if_modified(|published| std::mem::replace(published, chores) != chores);
     }
 
     fn members(&self) -> impl Iterator<Item = NodeId> {
@@ -364,6 +449,7 @@ impl StateMachine for Machine {
     type View = Frozen;
 
     const SAVES_STATE: bool = true;
+    const FOLLOWER_PAUSE: Duration = Duration::from_millis(10);
 
     fn load_saved(&mut self, is_log_whole: bool) -> Result<Option<Position>, LoadError> {
         assert!(self.volume.is_none(), "a machine is opened only once");
@@ -386,7 +472,7 @@ impl StateMachine for Machine {
             Err(_) if is_log_whole => Ok(None),
             Err(reason) => Err(LoadError::Lost(reason)),
         };
-        self.on_saved();
+        self.on_saved(self.state.index, self.covered());
         self.publish();
         loaded
     }
@@ -404,7 +490,7 @@ impl StateMachine for Machine {
                 }
             }
         }
-        if self.is_checkpoint_due() {
+        if self.is_checkpoint_overdue() {
             self.try_checkpoint()?;
         }
         self.publish();

@@ -1,6 +1,6 @@
 //! The replica of a stopped storage process: its writes, a plain image of it, or a new group.
 
-use crate::checkpoint::{self, State};
+use crate::checkpoint::{self, Checkpoint, State};
 use crate::extents::Table;
 use crate::image::Image;
 use crate::volume::{DIR, Volume};
@@ -91,7 +91,6 @@ pub fn split_off(
         let written = volume.write(entry.index.0, &changes);
         written.map_err(|error| error.to_string())?;
     }
-    volume.sync().map_err(|error| error.to_string())?;
 
     let ((Index(index), Term(term)), conf) = first;
     volume.extents.table.rebase(index);
@@ -107,7 +106,9 @@ pub fn split_off(
         },
         ..State::default()
     };
-    checkpoint::save(&dir, group, &state, &volume.extents.table).map_err(|error| error.to_string())
+    Checkpoint::begin(dir, group, &state, &mut volume)
+        .and_then(|checkpoint| checkpoint.write())
+        .map_err(|error| error.to_string())
 }
 
 /// Applies an entry to `state`, unless that has it. Returns the changes that must be stored.

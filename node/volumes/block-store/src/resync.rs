@@ -138,7 +138,7 @@ impl Pass {
             update(machine.volume()?, sent, data)?;
             self.progress.done_bytes += bytes_of(listed.used_blocks.into());
         }
-        if machine.is_checkpoint_due() {
+        if machine.is_checkpoint_overdue() {
             machine.checkpoint()?;
         }
         Ok(())

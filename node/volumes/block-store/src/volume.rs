@@ -134,9 +134,4 @@ impl Volume {
         }
         Ok(())
     }
-
-    pub(crate) fn sync(&mut self) -> Result<(), Error> {
-        self.extents.sync()?;
-        (self.image.file.sync_data()).map_err(Error::sync("the image"))
-    }
 }

@@ -9,7 +9,7 @@ use base::knobs::Knobs;
 use base::sync::lock;
 use base::types::{GroupId, Incarnation, Index, NodeId, Term};
 use block::LeaseTimer;
-use block_store::{Machine, Status};
+use block_store::{Chores, Machine, Status};
 use cluster_types::storage::{DesiredState, Group, StorageReport};
 use host::Groups;
 use host::groups::{GroupRequest, GroupRoles};
@@ -41,6 +41,7 @@ pub(crate) struct Context {
     pub readers: Readers,
     /// For resyncs, the scrub and snapshots.
     pub copy_thread: IoThread,
+    pub write_back_thread: IoThread,
     /// The replicas share the rate of the scrub, and that of the copies from each peer.
     pub scrub_turn: tokio::sync::Mutex<()>,
     pub fetch_turns: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<()>>>>,
@@ -94,6 +95,7 @@ pub(crate) struct Replica {
     pub group: GroupId,
     pub machine: Arc<Mutex<Machine>>,
     pub status: watch::Receiver<Status>,
+    pub chores: watch::Receiver<Chores>,
     pub lease: Arc<Mutex<LeaseTimer>>,
     pub resync: crate::resync::State,
     /// The latest offer. Raft sees none before [`Context::release_offer`].
@@ -146,6 +148,7 @@ impl Context {
             worker_dir: worker_dir.to_owned(),
             readers: Readers::new(shared.env.io_threads.clone()),
             copy_thread: shared.env.io_threads.open("volume copies"),
+            write_back_thread: shared.env.io_threads.open("volume syncs"),
             scrub_turn: tokio::sync::Mutex::default(),
             fetch_turns: Mutex::default(),
             snapshots: Snapshots::default(),
@@ -222,6 +225,14 @@ impl Context {
         }
         // The event loop may have ended.
         drop(self.released.send(offer).await);
+    }
+
+    /// Waits for the jobs that tasks have queued for the files of their replicas.
+    pub(crate) async fn drain_threads(&self) {
+        self.readers.drain().await;
+        for thread in [&self.copy_thread, &self.write_back_thread] {
+            thread.run(|| ()).await.ok();
+        }
     }
 
     /// Begins a graceful stop.

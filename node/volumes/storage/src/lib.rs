@@ -7,8 +7,8 @@
 //! tasks share; `event_loop`; `peers`, requests between processes; [`control`], requests of the
 //! worker; `reconciler`, which opens and deletes replicas; `monitor`, their members and reports;
 //! `outages`; `devices`, with their `renewals`, `readers` and `windows`; `space`, how much a volume
-//! may hold; `resync` and `scrub`; `snapshots`, for backups; `divergence` and `quarantine`, which
-//! keep writes that a group has lost; [`offline`].
+//! may hold; `write_back`, `resync` and `scrub`; `snapshots`, for backups; `divergence` and
+//! `quarantine`, which keep writes that a group has lost; [`offline`].
 
 mod context;
 pub mod control;
@@ -31,6 +31,7 @@ mod space;
 #[cfg(test)]
 mod tests;
 mod windows;
+mod write_back;
 
 use crate::context::Context;
 use crate::event_loop::EventLoop;
@@ -151,8 +152,7 @@ pub async fn run(
         replica.tasks.stop().await;
     }
     // No job may write to an image after the lock is released.
-    context.copy_thread.run(|| ()).await.ok();
-    context.readers.drain().await;
+    context.drain_threads().await;
 
     let divergence = lock(&context.divergence).clone();
     if let Some(reason) = divergence.clone().or(lost) {

@@ -3,7 +3,7 @@
 use crate::context::{Context, Replica};
 use crate::directory::{self, Saved};
 use crate::peers::PeerAccess;
-use crate::{CLUSTER, divergence, monitor, quarantine, resync, scrub};
+use crate::{CLUSTER, divergence, monitor, quarantine, resync, scrub, write_back};
 use base::error::Error;
 use base::sync::lock;
 use base::types::{GroupId, Incarnation, NodeId};
@@ -211,8 +211,7 @@ impl Reconciler {
             let replica = lock(&context.replicas).remove(&group);
             if let Some(replica) = replica {
                 replica.tasks.stop().await;
-                context.readers.drain().await;
-                context.copy_thread.run(|| ()).await.ok();
+                context.drain_threads().await;
             }
             assert!(self.durable.deleted.contains(&group), "it could vote again");
             if let Err(error) = context.groups.remove(group).await {
@@ -269,6 +268,7 @@ async fn open(context: &Arc<Context>, saved: &Saved, group: &Group) -> Result<()
         checkpoint_bytes: context.knobs.stream_unsaved_bytes / 4,
     });
     let status = machine.subscribe();
+    let chores = machine.subscribe_chores();
     let lease = machine.lease_timer();
     let machine = Arc::new(Mutex::new(machine));
     let membership = Membership {
@@ -285,6 +285,7 @@ async fn open(context: &Arc<Context>, saved: &Saved, group: &Group) -> Result<()
         group: id,
         machine,
         status,
+        chores,
         lease,
         resync: resync::State::default(),
         offers: watch::Sender::default(),
@@ -298,6 +299,7 @@ async fn open(context: &Arc<Context>, saved: &Saved, group: &Group) -> Result<()
     assert!(replaced.is_none(), "two replicas would share their files");
 
     let tasks = &replica.tasks;
+    tasks.spawn(write_back::run(Arc::clone(context), Arc::clone(&replica)));
     tasks.spawn(scrub::run(Arc::clone(context), Arc::clone(&replica)));
     tasks.spawn(scrub::repair(Arc::clone(context), Arc::clone(&replica)));
     tasks.spawn(resync::run(Arc::clone(context), Arc::clone(&replica)));

@@ -35,9 +35,10 @@ pub(crate) async fn run(context: Arc<Context>, replica: Arc<Replica>) {
 /// Repairs what reads, the scrub and resyncs have found.
 pub(crate) async fn repair(context: Arc<Context>, replica: Arc<Replica>) {
     let (mut status, group) = (replica.status.clone(), replica.group);
+    let mut chores = replica.chores.clone();
     let mut failed_rounds: u32 = 0;
     loop {
-        status.wait_for(|now| now.corrupt_blocks > 0).await.ok();
+        chores.wait_for(|due| due.needs_repair).await.ok();
         let before = status.borrow().repaired_blocks;
         let result = repair_all(&context, &replica).await;
         let after = status.borrow().clone();

@@ -468,7 +468,13 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         assert!(self.batch.is_none(), "the result of a batch would be lost");
         self.batch = Some(receiver);
         let group = self.group.id;
+        let pauses = !M::FOLLOWER_PAUSE.is_zero() && !self.group.replica.leads();
+        let pause = pauses.then(|| host.shared.env.clock.sleep(M::FOLLOWER_PAUSE));
         host.spawn(async move {
+            // The pause includes the batch, whose end then wakes no task.
+            if let Some(pause) = pause {
+                pause.await;
+            }
             // The group may have been removed.
             drop(sender.send(running.await));
             Some(TaskResult::BatchEnded(group))

@@ -18,6 +18,7 @@ use tempfile::TempDir;
 
 const GROUP: GroupId = GroupId(5);
 const WRITER: Attachment = Attachment { epoch: 1, nonce: 7 };
+const CHECKPOINT_BYTES: usize = 64 << 10;
 const SIZE_BLOCKS: u64 = 25 << 20;
 
 /// The byte that fills each block. Missing ones are zero.
@@ -104,7 +105,7 @@ fn machine(dir: &Path) -> Machine {
         group_dir: dir.to_owned(),
         first: ((Index(1), Term(1)), ConfState::default()),
         clock: rt::Clock::new(StoppedClock),
-        checkpoint_bytes: 64 << 10,
+        checkpoint_bytes: CHECKPOINT_BYTES,
     })
 }
 

@@ -4,6 +4,7 @@
 //! blocks, without a repair.
 
 use super::*;
+use crate::WriteBack;
 use crate::peer::Response;
 use fastrand::Rng;
 
@@ -45,6 +46,7 @@ struct Member {
     /// As of the last checkpoint.
     durable: Files,
     resync: Option<Resync>,
+    write_back: Option<WriteBack>,
 }
 
 impl Member {
@@ -72,6 +74,21 @@ impl Member {
         self.node.restart();
         self.durable = Files::read(&self.node);
         self.resync = None;
+        self.write_back = None;
+    }
+
+    /// Begins a write-back with a checkpoint, or runs the one that has begun.
+    fn step_write_back(&mut self, rng: &mut Rng) {
+        let machine = &mut self.node.machine;
+        let Some(write_back) = self.write_back.take() else {
+            machine.unsaved_bytes = machine.unsaved_bytes.max(CHECKPOINT_BYTES);
+            self.write_back = Some(machine.begin_write_back().unwrap());
+            return;
+        };
+        write_back.run();
+        if rng.bool() {
+            machine.end_write_back().unwrap();
+        }
     }
 }
 
@@ -130,17 +147,28 @@ fn run(seed: u64) -> usize {
             durable: Files::read(&node),
             node,
             resync: None,
+            write_back: None,
         }
     });
-    for _ in 0..150 {
+    for _ in 0..200 {
         let id = rng.usize(..3);
-        match rng.u8(..10) {
+        match rng.u8(..13) {
             0 | 1 => log.push((0..rng.u8(1..4)).map(|_| random_change(&mut rng)).collect()),
             2 | 3 => {
                 let last = log.last().saturating_sub(rng.u64(..=id as u64 * 4));
                 members[id].node.apply(&log, last);
             }
             4 => members[id].node.machine.checkpoint().unwrap(),
+            5 | 6 => members[id].step_write_back(&mut rng),
+            // As if its cache of pages were full.
+            7 => (members[id]
+                .node
+                .machine
+                .volume()
+                .unwrap()
+                .extents
+                .write_pages())
+            .unwrap(),
             _ => installs += usize::from(step_resync(&mut members, id, &mut rng)),
         }
         let member = &mut members[id];
