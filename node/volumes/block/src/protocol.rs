@@ -159,20 +159,17 @@ pub enum ReadError {
     Corrupt = 3,
 }
 
-pub fn frame(message: &impl Message) -> Vec<u8> {
-    let mut frame = Vec::new();
-    encode_frame(message, &mut frame);
-    frame
+/// The length of the frame of `message`.
+pub fn frame_len(message: &impl Message) -> usize {
+    4 + message.encoded_len()
 }
 
-/// Replaces the contents of `frame`.
-pub fn encode_frame(message: &impl Message, frame: &mut Vec<u8>) {
+pub fn append_frame(message: &impl Message, frames: &mut Vec<u8>) {
     let len = message.encoded_len();
     assert!(len <= FRAME_BYTES_MAX);
-    frame.clear();
-    frame.reserve_exact(4 + len);
-    frame.extend_from_slice(&(len as u32).to_be_bytes());
-    message.encode(frame).expect("a vector grows");
+    frames.reserve(4 + len);
+    frames.extend_from_slice(&(len as u32).to_be_bytes());
+    message.encode(frames).expect("a vector grows");
 }
 
 #[cfg(test)]
@@ -183,20 +180,21 @@ mod tests {
     fn outgoing_request_has_the_frame_of_a_request() {
         let (command, read) = (Command::Grow(9), Read::default());
         let propose = Operation::Propose(command.to_vec().into());
-        let mut reused = Vec::new();
+        let (mut found, mut expected) = (Vec::new(), Vec::new());
         for (mut outgoing, operation) in [
             (OutgoingRequest::from(command), Some(propose)),
             (OutgoingRequest::from(read), Some(Operation::Read(read))),
         ] {
             let (id, group) = (1, 2);
             (outgoing.id, outgoing.group) = (id, group);
-            encode_frame(&outgoing, &mut reused);
+            append_frame(&outgoing, &mut found);
             let request = Request {
                 id,
                 group,
                 operation,
             };
-            assert_eq!(reused, frame(&request));
+            append_frame(&request, &mut expected);
         }
+        assert_eq!(found, expected);
     }
 }

@@ -117,6 +117,10 @@ pub(crate) struct Overlay {
 }
 
 impl Overlay {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.changes.is_empty()
+    }
+
     pub(crate) fn covers_all(&self) -> bool {
         let is_covered =
             |block| (self.changes.iter()).any(|change| change.range().contains(&block));

@@ -1,5 +1,6 @@
 //! The operations of a device, on ranges of bytes.
 
+use crate::buffer::Buffer;
 use crate::session::Session;
 use crate::{Config, Error, Lease, lease, pipeline};
 use base::sync::lock;
@@ -68,7 +69,15 @@ impl Device {
             .read_blocks(offset / BLOCK..end.div_ceil(BLOCK))
             .await?;
         let skipped = (offset % BLOCK) as usize;
-        Ok(Bytes::from(blocks).slice(skipped..skipped + len))
+        Ok(blocks.slice(skipped..skipped + len))
+    }
+
+    /// Copies `data` for [`Device::write`].
+    pub fn copy(&self, data: &[u8]) -> Bytes {
+        let pool = &self.session.pool;
+        let mut buffer = pool.take(data.len());
+        buffer.extend_from_slice(data);
+        pool.freeze(buffer)
     }
 
     /// Returns when the data is buffered. A partial block costs a read.
@@ -85,7 +94,7 @@ impl Device {
             offset += part.len() as u64;
             if is_partial {
                 let _turn = self.partial_write.lock().await;
-                let mut whole = self.read_blocks(block..block + 1).await?;
+                let mut whole = self.read_blocks(block..block + 1).await?.to_vec();
                 whole[skipped..skipped + part.len()].copy_from_slice(&part);
                 self.push(Change::write(block, whole.into())).await?;
             } else if is_zero(&part) {
@@ -191,39 +200,56 @@ impl Device {
     }
 
     async fn push(&self, change: Change) -> Result<(), Error> {
-        let pushed = self.session.wait_for(move |buffer| buffer.push(&change));
-        self.session.unless_ended(pushed).await?;
-        self.session.buffer_changed.notify_one();
-        Ok(())
+        let session = &*self.session;
+        let pushed = session.wait_for(move |buffer| {
+            let progress = |buffer: &Buffer| (buffer.last_sealed(), buffer.is_lingering());
+            let before = progress(buffer);
+            let is_pushed = buffer.push(&change);
+            // Most writes only join the open batch, which is no news for the pipeline.
+            if progress(buffer) != before {
+                session.buffer_changed.notify_one();
+            }
+            is_pushed
+        });
+        session.unless_ended(pushed).await
     }
 
-    async fn read_blocks(&self, mut range: Range<u64>) -> Result<Vec<u8>, Error> {
-        let mut data = Vec::with_capacity((range.end - range.start) as usize * BLOCK_BYTES);
+    async fn read_blocks(&self, mut range: Range<u64>) -> Result<Bytes, Error> {
+        let mut parts = Vec::new();
         let mut step = READ_BLOCKS_MAX;
         while !range.is_empty() {
             let end = range.end.min(range.start + step);
-            let reading = self.append_blocks(range.start..end, &mut data);
+            let reading = self.read_part(range.start..end);
             match self.session.unless_ended(reading).await? {
-                Ok(()) => range.start = end,
+                Ok(part) => {
+                    parts.push(part);
+                    range.start = end;
+                }
                 // Each replica may lack a different block.
                 Err(Error::Corrupt) if end - range.start > 1 => step = 1,
                 Err(error) => return Err(error),
             }
         }
-        Ok(data)
+
+        Ok(match &parts[..] {
+            [whole] => whole.clone(),
+            parts => parts.concat().into(),
+        })
     }
 
-    async fn append_blocks(&self, range: Range<u64>, data: &mut Vec<u8>) -> Result<(), Error> {
+    async fn read_part(&self, range: Range<u64>) -> Result<Bytes, Error> {
         let overlay = lock(&self.session.buffer).overlay(range.clone());
-        let start = data.len();
-        if overlay.covers_all() {
-            data.resize(start + (range.end - range.start) as usize * BLOCK_BYTES, 0);
+        let mut data = if overlay.covers_all() {
+            vec![0; (range.end - range.start) as usize * BLOCK_BYTES]
         } else {
             let output = self.session.read(overlay.committed, range).await?;
-            data.extend_from_slice(&output.data);
-        }
-        overlay.apply(&mut data[start..]);
-        Ok(())
+            if overlay.is_empty() {
+                return Ok(output.data);
+            }
+            output.data.to_vec()
+        };
+        overlay.apply(&mut data);
+        Ok(data.into())
     }
 }
 

@@ -44,6 +44,8 @@ async fn renew(session: &Session) {
         session.set_lease(if is_held { Lease::Held } else { Lease::Expired });
         if now >= due {
             due = now.plus(duration / RENEWALS_PER_LEASE);
+            // This is the only timer of an idle device. A busy one refills its pool in a moment.
+            session.pool.clear();
             let verdict = session.propose(&Command::Renew(session.attachment));
             in_flight.push(async move { (now, verdict.await) });
         }

@@ -5,7 +5,8 @@
 //! causes an error: I/O waits. A device that cannot keep this promise ends for good.
 //!
 //! Reading order: [`Device`]; `buffer`, the uncommitted writes; `session`, the requests of one
-//! epoch; `pipeline`, which commits writes; `lease`; `link`, the connection to the storage process.
+//! epoch; `pipeline`, which commits writes; `lease`; `link`, the connection to the storage process;
+//! `pool`.
 //!
 //! It knows nothing of the kernel: `kernel-device` mounts it, and freezes tasks without a lease.
 
@@ -14,11 +15,12 @@ mod handle;
 mod lease;
 mod link;
 mod pipeline;
+mod pool;
 mod session;
 
 pub use handle::Device;
 pub use lease::Lease;
-pub use link::read_frame;
+pub use link::{SOCKET_BATCH_BYTES, read_frame};
 
 use base::types::GroupId;
 use std::time::Duration;
@@ -55,8 +57,8 @@ impl Default for Limits {
         Limits {
             lease: Duration::from_secs(4),
             linger: Duration::from_millis(20),
-            batch_bytes: 512 << 10,
-            batches_in_flight: 8,
+            batch_bytes: 256 << 10,
+            batches_in_flight: 16,
             buffer_bytes: 8 << 20,
         }
     }

@@ -5,6 +5,7 @@
 
 use crate::buffer::Buffer;
 use crate::link::Link;
+use crate::pool::Pool;
 use crate::{Config, Error, Lease, Limits};
 use base::sync::lock;
 use base::types::GroupId;
@@ -38,6 +39,7 @@ pub(crate) struct Session {
     pub(crate) limits: Limits,
     pub(crate) attachment: Attachment,
     pub(crate) buffer: Mutex<Buffer>,
+    pub(crate) pool: Pool,
     /// Wakes the pipeline after a change of the buffer.
     pub(crate) buffer_changed: Notify,
     /// Wakes flushes, and writes that wait for room.
@@ -55,7 +57,8 @@ impl Session {
         let (clock, group, generation) = (env.clock.clone(), config.group, config.generation);
         let name = format!("device {group} {:?} {}", clock.now(), clock.wall_ms());
         let mut rng = env.rngs.stream(&name);
-        let link = Link::start(env, config);
+        let pool = Pool::default();
+        let link = Link::start(env, config, pool.clone());
         let mut attach = Attach {
             // A guess: if it is wrong, the refusal reveals the current epoch.
             attachment: Attachment {
@@ -87,6 +90,7 @@ impl Session {
             limits: config.limits,
             attachment: header.attachment,
             buffer: Mutex::new(Buffer::new(config.limits)),
+            pool,
             buffer_changed: Notify::new(),
             commits: watch::Sender::new(()),
             // Attaching fences the old writer's I/O, but it may still serve from its cache. Tasks

@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Each with its Debian package.
-const PROGRAMS: [(&str, &str); 7] = [
+const PROGRAMS: [(&str, &str); 8] = [
     ("e2fsck", "e2fsprogs"),
     ("mkfs.ext4", "e2fsprogs"),
     ("resize2fs", "e2fsprogs"),
@@ -19,16 +19,19 @@ const PROGRAMS: [(&str, &str); 7] = [
     ("mount", "mount"),
     ("umount", "mount"),
     ("findmnt", "util-linux"),
+    ("blockdev", "util-linux"),
 ];
 
 /// Gives the image `$2` a loop device. Detaching it while it is open makes the kernel release it
 /// with its last user. Its cache mode can be left from an earlier user, and would drop flushes.
-/// Linux 6.1 does not ask for the size of the image by itself.
+/// Linux 6.1 does not ask for the size of the image by itself. A read takes longer than on a local
+/// disk, so a sequential reader needs more of them in flight.
 const ATTACH: &str = r#"stat --cached=never -c %s "$2"
 loop=$(losetup --find --show --direct-io=on --sector-size 4096 "$2")
 exec 8<"$loop"; losetup --detach "$loop"
 cache=/sys/block/${loop##*/}/queue/write_cache
-if grep -qs through "$cache"; then echo write back >"$cache"; fi"#;
+if grep -qs through "$cache"; then echo write back >"$cache"; fi
+blockdev --setra 2048 "$loop""#;
 /// The volume is all zeros, so inode tables and journal need no writes. The features are listed
 /// because this machine's defaults may be too new for the kernel of the next writer. A small
 /// journal bounds the time of a failover. It has as many inodes as a local volume of its size.

@@ -14,6 +14,7 @@ use fuser::{
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Waker};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 use tokio::runtime::Handle;
@@ -29,6 +30,10 @@ const ATTRIBUTES_TTL: Duration = Duration::from_secs(1 << 30);
 /// What the file contains: a volume, or a snapshot of one.
 pub(crate) trait Disk: Clone + Send + Sync + 'static {
     fn size_bytes(&self) -> u64;
+    /// Copies the data of a request, for `write`.
+    fn copy(&self, data: &[u8]) -> Bytes {
+        Bytes::copy_from_slice(data)
+    }
     fn read(&self, offset: u64, len: usize) -> impl Future<Output = Result<Bytes, Errno>> + Send;
     fn write(&self, offset: u64, data: Bytes) -> impl Future<Output = Result<(), Errno>> + Send;
     fn discard(&self, offset: u64, len: u64) -> impl Future<Output = Result<(), Errno>> + Send;
@@ -68,6 +73,18 @@ struct Image<D> {
     device: D,
     runtime: Handle,
     has_flushed: Arc<AtomicBool>,
+}
+
+impl<D> Image<D> {
+    /// Begins `request` on this thread. Most writes are only buffered, and need no other one.
+    fn run(&self, request: impl Future<Output = ()> + Send + 'static) {
+        let _runtime = self.runtime.enter();
+        let mut request = Box::pin(request);
+        let mut context = Context::from_waker(Waker::noop());
+        if request.as_mut().poll(&mut context).is_pending() {
+            self.runtime.spawn(request);
+        }
+    }
 }
 
 impl<D: Disk> Filesystem for Image<D> {
@@ -151,8 +168,8 @@ impl<D: Disk> Filesystem for Image<D> {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let (device, data) = (self.device.clone(), Bytes::copy_from_slice(data));
-        self.runtime.spawn(async move {
+        let (device, data) = (self.device.clone(), self.device.copy(data));
+        self.run(async move {
             let len = data.len() as u32;
             match device.write(offset, data).await {
                 Ok(()) => reply.written(len),
@@ -205,6 +222,10 @@ fn respond(result: Result<(), Errno>, reply: ReplyEmpty) {
 impl Disk for Device {
     fn size_bytes(&self) -> u64 {
         Device::size_bytes(self)
+    }
+
+    fn copy(&self, data: &[u8]) -> Bytes {
+        Device::copy(self, data)
     }
 
     async fn read(&self, offset: u64, len: usize) -> Result<Bytes, Errno> {

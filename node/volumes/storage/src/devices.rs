@@ -8,12 +8,12 @@ use crate::renewals;
 use base::error::{Code, Error};
 use base::sync::lock;
 use base::types::{GroupId, NodeId};
-use block::protocol::{Operation, READ_BLOCKS_MAX, Reply, Request, Response, frame};
+use block::protocol::{Operation, READ_BLOCKS_MAX, Reply, Request, Response, append_frame};
 use block::{Attachment, Command, Outcome, Read, ReadError, ReadOutput, Verdict};
 use block_store::Status;
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use prost::Message;
 use rt::Stream;
 use rt::net::BoxFuture;
@@ -26,8 +26,10 @@ use tokio::sync::mpsc;
 
 /// Requests of one device that are in progress. Further ones wait in its socket.
 const REQUESTS_MAX: usize = 64;
+/// Requests that are read from the socket at once, and then start together.
+const STARTED_MAX: usize = 16;
 /// More than a device has in flight.
-const QUEUED_WRITES_MAX: usize = 16;
+const QUEUED_WRITES_MAX: usize = 32;
 /// How long a read waits for a replica that is behind. A follower learns of a commit a little
 /// later than the device does.
 const CATCH_UP_WAIT: Duration = Duration::from_millis(25);
@@ -80,7 +82,7 @@ struct QueuedWrite {
 /// Serves one connection until it ends.
 pub(crate) async fn serve(context: Arc<Context>, stream: Stream) {
     let (reader, writer) = tokio::io::split(stream);
-    let (started, queue) = mpsc::channel(1);
+    let (started, queue) = mpsc::channel(STARTED_MAX);
     let (writes, queued_writes) = mpsc::channel(QUEUED_WRITES_MAX);
     let result = tokio::select! {
         biased; // Responses make room for requests.
@@ -112,7 +114,7 @@ async fn receive(
     writes: mpsc::Sender<QueuedWrite>,
     started: mpsc::Sender<Pending>,
 ) -> io::Result<()> {
-    let mut reader = BufReader::new(reader);
+    let mut reader = BufReader::with_capacity(device::SOCKET_BATCH_BYTES, reader);
     let mut idle = IdleWriter::default();
     loop {
         let request: Request = device::read_frame(&mut reader).await?;
@@ -190,7 +192,16 @@ async fn respond(
         let has_room = pending.len() < REQUESTS_MAX;
         tokio::select! {
             biased; // Responses make room for requests.
-            Some(response) = pending.next() => writer.write_all(&frame(&response)).await?,
+            Some(response) = pending.next() => {
+                let mut frames = Vec::new();
+                append_frame(&response, &mut frames);
+                while frames.len() < device::SOCKET_BATCH_BYTES
+                    && let Some(response) = pending.next().now_or_never().flatten()
+                {
+                    append_frame(&response, &mut frames);
+                }
+                writer.write_all(&frames).await?;
+            }
             Some(response) = started.recv(), if has_room => pending.push(response),
             else => return Ok(()),
         }

@@ -2,12 +2,16 @@
 
 use crate::Net;
 use crate::net::{BoxFuture, Listener, NetDriver, Stream};
+use rustix::net::sockopt::set_socket_send_buffer_size_force;
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use tokio_os::net::{UnixListener, UnixStream};
+
+/// Holds a batch of writes to a volume, so that the two processes need not take turns within it.
+const SEND_BUFFER_BYTES: usize = 1 << 20;
 
 /// A network whose addresses are absolute paths. Both ends refuse a peer of another user.
 /// Containers cannot reach it either, even on the host's network: they do not see the file.
@@ -83,6 +87,9 @@ fn of_same_user(stream: UnixStream) -> io::Result<Stream> {
         let message = format!("the peer belongs to another user ({uid})");
         return Err(io::Error::new(ErrorKind::PermissionDenied, message));
     }
+
+    // It needs CAP_NET_ADMIN. With the default size, large messages are only slower.
+    set_socket_send_buffer_size_force(&stream, SEND_BUFFER_BYTES).ok();
     Ok(Box::new(stream))
 }
 
