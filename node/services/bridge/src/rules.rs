@@ -5,7 +5,7 @@ use crate::sockets::{DNS_PORT, PROXY_PORT};
 use crate::subnet::{Subnet, mac, veth};
 use proxy::machine_probe::SOURCE_PORTS;
 use rt::real::container_mark::CONTAINER_TTL;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 /// A port of the machine, with the address of its container.
@@ -50,7 +50,7 @@ impl Rules {
     iifname {{ {ports} }} drop"
             )
         };
-        let mut neighbours =
+        let (chains, mut neighbours) =
             self.within_networks("iifname", "oifname", |own| format!("{:?}", veth(own)));
         let mut untracked = String::new();
         if !self.containers.is_empty() {
@@ -66,7 +66,7 @@ impl Rules {
             "add table bridge {table}
 flush table bridge {table}
 table bridge {table} {{
-  chain sources {{
+{chains}  chain sources {{
     type filter hook prerouting priority -300;
     {rules}
   }}
@@ -83,13 +83,45 @@ table bridge {table} {{
         )
     }
 
-    /// For each network, a rule that accepts what passes between its containers.
-    fn within_networks(&self, from: &str, to: &str, element: fn(Ipv4Addr) -> String) -> String {
-        let rule = |members: &Vec<Ipv4Addr>| {
-            let set = Vec::from_iter(members.iter().copied().map(element)).join(", ");
-            format!("    {from} {{ {set} }} {to} {{ {set} }} accept\n")
-        };
-        self.networks.values().map(rule).collect()
+    /// Accepts what passes between containers that share a network. Returns chains, and the rule
+    /// that jumps to them.
+    ///
+    /// A packet takes two lookups, however many networks there are. Containers with the same
+    /// networks share a chain, so the rules do not grow with the square of a network's size.
+    fn within_networks(
+        &self,
+        from: &str,
+        to: &str,
+        element: fn(Ipv4Addr) -> String,
+    ) -> (String, String) {
+        let mut networks_of: BTreeMap<Ipv4Addr, BTreeSet<&String>> = BTreeMap::new();
+        for (name, members) in &self.networks {
+            for member in members {
+                networks_of.entry(*member).or_default().insert(name);
+            }
+        }
+        let mut senders: BTreeMap<BTreeSet<&String>, Vec<Ipv4Addr>> = BTreeMap::new();
+        for (container, networks) in networks_of {
+            senders.entry(networks).or_default().push(container);
+        }
+
+        let mut chains = String::new();
+        let mut jumps = Vec::new();
+        for (number, (networks, containers)) in senders.into_iter().enumerate() {
+            let peers = networks.into_iter().flat_map(|name| &self.networks[name]);
+            let peers = BTreeSet::from_iter(peers.copied().map(element));
+            let peers = Vec::from_iter(peers).join(", ");
+            chains += &format!("  chain peers_{number} {{\n    {to} {{ {peers} }} accept\n  }}\n");
+
+            let jump = |container| format!("{} : jump peers_{number}", element(container));
+            jumps.extend(containers.into_iter().map(jump));
+        }
+
+        if jumps.is_empty() {
+            return (chains, String::new());
+        }
+        let rule = format!("    {from} vmap {{ {} }}\n", jumps.join(", "));
+        (chains, rule)
     }
 
     /// Networks are checked here, too: a container can send to a neighbour through the gateway.
@@ -106,7 +138,8 @@ table bridge {table} {{
         let subnet = self.subnet;
         let (table, bridge, gateway) = (subnet.table(), subnet.bridge(), subnet.gateway());
         let (own, names, group) = (subnet.0, subnet.names(), subnet.log_group());
-        let neighbours = self.within_networks("ip saddr", "ip daddr", |own| own.to_string());
+        let (chains, neighbours) =
+            self.within_networks("ip saddr", "ip daddr", |own| own.to_string());
         let internal = Vec::from_iter(self.internal.iter().map(Ipv4Addr::to_string)).join(", ");
         let internal = if internal.is_empty() {
             String::new()
@@ -131,7 +164,7 @@ table ip {table} {{
   set own_names {{ type ipv4_addr . ipv4_addr; }}
   set connecting {{ type ipv4_addr . inet_service . ipv4_addr; flags dynamic, timeout; timeout 12s; size 131072; }}
   set throttled {{ type ipv4_addr; flags timeout; timeout 30s; }}
-  chain connect {{
+{chains}  chain connect {{
     {syn} != @connecting add @connecting {{ {syn} }} ip saddr . ip daddr != @own_names dnat to ip daddr map @forwarded
     log group {group} queue-threshold 1 drop
   }}
