@@ -158,6 +158,13 @@ class Database:
             finally:
                 self.is_verifying = False
 
+    def copy_at(self, wrapper, commits):
+        """A restored copy that must have the first `commits`. `wrapper` enters its network."""
+        copy = Database(f"The copy of {self.name}", lambda: "127.0.0.1", f"{wrapper} {self.client}",
+                        self.check, self.intact, self.settings)
+        copy.acknowledged = self.acknowledged[:commits]
+        return copy
+
     def verify_once(self, seconds):
         expected = self.seen | set(self.acknowledged)
         with self.connect(seconds / 4) as query:

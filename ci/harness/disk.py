@@ -70,6 +70,9 @@ class Disk:
                 return
         raise Failure(f"{self.path} is not on the loop device of {self.image}")
 
+    def hold_flushes(self):
+        """Call it just before `cut_power`, which then hits the disk in the middle of its work."""
+
     def cut_power(self):
         """Loses all that was not synced. The disk works again after `unmount` and `mount`."""
         self.check_is_own()
@@ -140,6 +143,9 @@ class VolatileDisk(Disk):
         # A loop device can keep this setting from its last user, and would then send no flush.
         device = os.stat(self.path).st_dev
         Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/queue/write_cache").write_text("write back")
+
+    def hold_flushes(self):
+        self.send("h")
 
     def cut_power(self):
         self.check_is_own()

@@ -212,6 +212,10 @@ def power_off(*machines):
 
 def cut_power(*machines):
     """Ends the `host` and the `process` of machines in namespaces. Their `disk` needs a remount."""
+    # Without its network, a machine would have nothing left to flush by the time of the cut.
+    for machine in machines:
+        if machine.disk:
+            machine.disk.hold_flushes()
     run("ip", "-batch", "-", stdin="".join(f"link set {machine.host.name} down\n" for machine in machines))
     for machine in machines:
         if machine.disk:

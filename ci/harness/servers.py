@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 
 from . import Failure, expect, run, shell, until
-from .disk import Disk
+from .disk import VolatileDisk
 from .machines import children, cut_power
 from .network import GATEWAY, SUBNET, Host, ip
 
@@ -32,7 +32,7 @@ class Server:
         self.home = Path(self.name).resolve()
         self.root, self.changes = self.home / "root", self.home / "changes"
         self.root.mkdir(parents=True)
-        self.disk = Disk(self.changes, disk_bytes) if disk_bytes else None
+        self.disk = VolatileDisk(self.changes, disk_bytes) if disk_bytes else None
         if not self.disk:
             run("mount", "--mkdir", "-t", "tmpfs", "tmpfs", self.changes)
         for name in "upper", "work":
@@ -58,6 +58,8 @@ class Server:
                 print(self.try_run("journalctl --lines=30 --unit=seaworthy-*; seaworthy service ps --all --output json | grep message")[1])
         self.power_off()
         run("umount", self.root, self.changes)
+        if self.disk:
+            self.disk.remove()
         shutil.rmtree(self.home)
 
     def mount(self):

@@ -4,6 +4,7 @@
 //
 // It takes one-letter commands on standard input, and responds to each with a line:
 //
+//     h   Holds back flushes, which the next cut then interrupts.
 //     c   Cuts the power. Each sector that was written since the last flush keeps a random one of
 //         its versions. Prints the bytes that were lost. All writes fail from then on.
 //     r   Restores the power.
@@ -26,7 +27,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { SECTOR_BYTES = 512, PAGE_BYTES = 4096, REQUEST_BYTES_MAX = 1 << 20 };
+enum { SECTOR_BYTES = 512, PAGE_BYTES = 4096, REQUEST_BYTES_MAX = 1 << 20, HELD_MAX = 256 };
 
 // A write that was not flushed. It is in the backing file already.
 struct cached_write {
@@ -39,6 +40,9 @@ struct cached_write {
 static int fuse, backing;
 static off_t disk_bytes;
 static bool has_power = true;
+static bool holds_flushes;
+static struct fuse_in_header held[HELD_MAX];
+static size_t held_len;
 static struct cached_write *cache;
 static size_t cache_len, cache_capacity;
 
@@ -153,6 +157,11 @@ static void serve(const struct fuse_in_header *request) {
         return respond(request, 0, &written, sizeof written);
     }
     case FUSE_FSYNC:
+        if (holds_flushes) {
+            if (held_len == HELD_MAX) errx(1, "too many flushes at once");
+            held[held_len++] = *request;
+            return;
+        }
         empty_cache();
         return respond(request, 0, NULL, 0);
     case FUSE_FALLOCATE: {
@@ -201,7 +210,9 @@ int main(int argc, char **argv) {
             char command;
             if (read(STDIN_FILENO, &command, 1) != 1) break;
             has_power = true;
+            holds_flushes = command == 'h';
             printf("%zu\n", command == 'c' ? cut_power() : 0);
+            while (!holds_flushes && held_len > 0) respond(&held[--held_len], EIO, NULL, 0);
             continue;
         }
 
