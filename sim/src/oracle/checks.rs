@@ -101,16 +101,21 @@ pub fn describe_disagreement(cluster: &Cluster) -> String {
 /// s) and registers; then a process gets its grace period of 10 s.
 const SLOT_OVERLAP_GRACE: Duration = Duration::from_secs(30);
 
-/// Checks the processes that workers really ran.
+/// A snapshot suspends the health checks of its stack for this long, so a new task is ready later.
+const CHECKS_SUSPENDED: Duration = Duration::from_secs(5);
+
+/// Checks the processes that workers really ran. `freezes` are the times of volume snapshots.
 pub fn check_tasks(
     evidence: &Evidence,
     happened: &FaultLog,
+    freezes: &[Duration],
     report: &mut Report,
     recorder: &Recorder,
 ) {
     let faults = happened.faults.iter();
     let excused: Vec<_> = faults
         .map(|(begin, end)| (*begin, *end + SLOT_OVERLAP_GRACE))
+        .chain(freezes.iter().map(|at| (*at, *at + CHECKS_SUSPENDED)))
         .collect();
     let judged = service_measures::check_processes(evidence, &excused);
     report.measures.extend(judged.measures);

@@ -105,6 +105,7 @@ async fn run(cluster: &Cluster, trial: &Trial, report: &mut Report) -> Result<Ru
     checks::check_tasks(
         &workers::evidence(cluster, (run.fault, run.repair)),
         &happened,
+        &cluster.process_log.freezes(),
         report,
         recorder,
     );

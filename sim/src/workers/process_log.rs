@@ -31,6 +31,8 @@ pub struct ProcessLog {
     bug: Option<MachineBug>,
     /// Capacity of each machine.
     capacities: Arc<Mutex<BTreeMap<String, Amounts>>>,
+    /// When a worker froze the writers of a volume for a snapshot.
+    freezes: Arc<Mutex<Vec<Duration>>>,
     /// What is known about secrets.
     pub secrets: SecretChecker,
     pub volumes: VolumeData,
@@ -47,6 +49,7 @@ impl ProcessLog {
             lease: plan.knobs.worker_lease,
             bug: MachineBug::of(plan),
             capacities: Arc::default(),
+            freezes: Arc::default(),
             secrets: SecretChecker::new(recorder.clone()),
             images: Images::new(recorder.clone(), MachineBug::of(plan)),
             volumes: VolumeData::new(recorder.clone()),
@@ -282,6 +285,14 @@ impl ProcessLog {
         }
         let now = self.recorder.now();
         self.lock()[place].stop_requested.get_or_insert(now);
+    }
+
+    pub fn record_freeze(&self) {
+        base::sync::lock(&self.freezes).push(self.recorder.now());
+    }
+
+    pub fn freezes(&self) -> Vec<Duration> {
+        base::sync::lock(&self.freezes).clone()
     }
 
     /// Records a health check, and returns its result.

@@ -108,6 +108,7 @@ impl Workload for Services {
         checks::check_tasks(
             &super::evidence(cluster, period),
             &happened,
+            &cluster.process_log.freezes(),
             report,
             recorder,
         );

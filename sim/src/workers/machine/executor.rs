@@ -305,6 +305,7 @@ impl Executor for SimExecutor {
     }
 
     fn freeze(&self, _: &[TaskId], limit: Duration) -> Freezing {
+        self.machine.0.process_log.record_freeze();
         let freeze: Box<dyn Frozen> =
             Box::new(Freeze(self.clock.clone(), self.clock.now().plus(limit)));
         Box::pin(async { Ok(freeze) })
