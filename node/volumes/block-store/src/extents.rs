@@ -2,7 +2,7 @@
 //!
 //! The table is in memory, and lists only extents that were written. Each has two slots for its
 //! page in the file `checksums`. The slot that the last checkpoint names is never overwritten.
-//! While the next one is being written, it may name the other slot, so changed pages stay in memory.
+//! The next one may name the other slot, so changed pages stay in memory while it is written.
 
 use crate::Error;
 use crate::checkpoint::Checkpoint;
