@@ -1,4 +1,4 @@
-"""Renders results as the tables and the chart of docs/reference/performance.md.
+"""Renders results as the tables of docs/reference, and the chart of its performance.md.
 
 The result of a subject has its `date`, its `setup`, and `figures`: ours and the peer's, by label.
 """
@@ -45,23 +45,26 @@ def table(name, result):
     if not result:
         return "Not measured yet."
     peer, limits = SUBJECTS[name].peer, {}
-    columns = [OURS, peer, "Ratio", "Aim"] if peer else [OURS]
+    has_aims = peer or any(row.at_most for row in SUBJECTS[name].rows)
+    columns = [OURS, *([peer, "Ratio"] if peer else []), *(["Aim"] if has_aims else [])]
     lines = [wrap(f"{result['date']}; {result['setup']}."), "",
              f"| | {' | '.join(columns)} |", "|-|" + "-:|" * len(columns)]
     for row, ours, theirs in measured(name, result):
         cells = [row.label, figure(ours)]
         if peer:
-            cells += [figure(theirs), f"{ours / theirs:.2f}", f"ours ≤ {row.at_most}" if row.at_most else row.aim]
-            if is_missed(row, ours / theirs) or ours > (row.at_most or math.inf):
+            cells += [figure(theirs), f"{ours / theirs:.2f}"]
+        if has_aims:
+            cells.append(f"ours ≤ {row.at_most}" if row.at_most else row.aim)
+            if (peer and is_missed(row, ours / theirs)) or ours > (row.at_most or math.inf):
                 cells[-1] += f" **missed** ({limits.setdefault(row.limit, len(limits) + 1)})"
         lines.append(f"|{'|'.join(cells)}|")
     notes = [wrap(f"{number}. Limit: {limit}.", "   ") for limit, number in limits.items()]
     return "\n".join([*lines, "", *notes]).rstrip()
 
 
-def with_tables(page, results):
+def with_tables(file_name, page, results):
     """Replaces what is between the markers of each subject. The rest of the page is written by hand."""
-    for name in SUBJECTS:
+    for name in (name for name, subject in SUBJECTS.items() if subject.page == file_name):
         start, end = f"<!-- {name} -->", "<!-- end -->"
         block = f"{start}\n{table(name, results.get(name))}\n\n{end}"
         page, count = re.subn(f"{start}.*?{end}", lambda _: block, page, flags=re.DOTALL)
@@ -85,10 +88,10 @@ def bar(y, row, ratio):
             f'<path d="M{position(aimed_advantage(row))} {y - 12}v16" stroke="#000" stroke-width="2"/>']
 
 
-def chart(results):
-    """A bar for each row with an aim."""
+def chart(file_name, results):
+    """A bar for each row of a page that has an aim."""
     y, bars, grid = 2 * LINE_HEIGHT, [], []
-    for name in filter(results.get, SUBJECTS):
+    for name in (name for name, subject in SUBJECTS.items() if name in results and subject.page == file_name):
         ratios = [(row, ours / theirs) for row, ours, theirs in measured(name, results[name]) if row.aim]
         if ratios:
             bars.append(text(10, y := y + LINE_HEIGHT + 4, SUBJECTS[name].title, ' font-weight="bold"'))

@@ -1,6 +1,10 @@
 """A LAN inside the sandbox: one bridge, and a network namespace for each host."""
 
-from . import run
+import subprocess
+import tempfile
+from pathlib import Path
+
+from . import Failure, run
 
 SUBNET = "192.0.2"
 # The test itself is on the LAN at this address, as the client outside of the cluster.
@@ -68,6 +72,33 @@ class Host:
     def _drop(self, hook, match):
         chain = f"type filter hook {hook} priority 0; {match} drop;"
         run(*self.wrapper, "nft", "-f", "-", stdin=f"table ip faults {{ chain on_{hook} {{ {chain} }}; }}")
+
+
+class DistantHost(Host):
+    """A host with a round trip of 1 ms to others of its kind, as between zones. It needs a C compiler."""
+
+    DELAY_US = 500
+
+    def connect(self):
+        inner = f"{self.name}-inner"
+        with tempfile.TemporaryDirectory() as directory:
+            program = f"{directory}/delay_line"
+            run("cc", "-O2", "-o", program, Path(__file__).with_name("delay_line.c"))
+            self.line = subprocess.Popen(["setpriv", "--pdeathsig=KILL", program, inner, self.name, str(self.DELAY_US)],
+                                         stdout=subprocess.PIPE, text=True)
+            if self.line.stdout.readline() != "ready\n":
+                raise Failure(f"cannot connect {self.name}")
+
+        ip(f"link set {self.name} up master lan")
+        ip(f"link set {inner} netns {self.name} name eth0 address 02:00:00:00:00:{self.number:02x}")
+        ip(f"-n {self.name} address add {self.address}/24 dev eth0")
+        ip(f"-n {self.name} link set eth0 up")
+        ip(f"-n {self.name} route add default via {GATEWAY}")
+
+    def remove(self):
+        super().remove()
+        self.line.kill()
+        self.line.wait()
 
 
 def address_set(hosts):
