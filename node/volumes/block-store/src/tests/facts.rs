@@ -160,6 +160,25 @@ fn a_full_disk_delays_an_entry_and_a_failed_sync_is_final() {
 }
 
 #[test]
+fn writes_during_a_checkpoint_keep_the_checksums_of_the_one_in_force() {
+    let mut log = three_blocks();
+    let mut node = Node::with(&log);
+    log.push(vec![write(0, &[7])]);
+    node.apply(&log, log.last());
+    node.machine.unsaved_bytes = CHECKPOINT_BYTES;
+    let _never_run = node.machine.begin_write_back().unwrap();
+
+    log.push(vec![write(0, &[8])]);
+    node.apply(&log, log.last());
+    let extents = &mut node.machine.volume().unwrap().extents;
+    extents.write_pages().unwrap();
+
+    node.restart();
+    node.apply(&log, log.last());
+    assert_eq!(values(&mut node), [8, 2, 3].map(Some));
+}
+
+#[test]
 fn an_offline_image_has_the_log_and_names_corrupt_blocks() {
     let mut log = three_blocks();
     let node = Node::with(&log);
