@@ -77,7 +77,7 @@ SUBJECTS = {
         Row("Memory with 30 containers, MiB", aim="≤ 0.5", limit=SHIMS),
     ]),
     "crowded": Subject("With 30 other stacks, beside none", "No others", "containers crowded", [
-        Row(load, aim="≥ 1", peer="no others") for load in DATABASE_LOADS
+        Row(load, aim="≥ 1", limit="none was found; rounds differ by more", peer="no others") for load in DATABASE_LOADS
     ]),
     "tunnels": Subject("Across machines, beside two HAProxy", "HAProxy", "containers tunnels", [
         *(Row(load, aim="≥ 1") for load in DATABASE_LOADS),
@@ -123,7 +123,7 @@ SUBJECTS = {
     ], "--rounds 1", VOLUMES_QUICK, VOLUMES_PAGE),
     "volume-operations": Subject("Operations on replicated volumes", "", "volumes idle outages", [
         Row("Twenty idle volumes: flushes/s"),
-        Row("Twenty idle volumes: MiB per machine", limit=MOUNT_PROCESSES, at_most=76),
+        Row("Twenty idle volumes: MiB per machine", limit=MOUNT_PROCESSES, at_most=43),
         Row("Twenty idle volumes: MiB where they are mounted"),
         Row("Pause: handover of a small database, s", limit=HANDOVER, at_most=1.5),
         Row("Pause: handover, s"),
